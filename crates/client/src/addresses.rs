@@ -13,8 +13,8 @@ use wharf_proto::v1::{Kind, control_api_client::ControlApiClient};
 const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Controllers {
-    /// Learns of the controllers that are added or removed, for ever. Programs that run for long poll this
-    /// beside their work.
+    /// Keeps the list of addresses up to date while controllers are added and removed. It never returns, so
+    /// long-running programs poll it concurrently with their work.
     pub async fn follow_addresses(&self) -> Infallible {
         let mut previous = Vec::new();
         loop {

@@ -23,7 +23,8 @@ use wharf_proto::{
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
-/// Largest number of uploads for one change. Another change of the stack may delete what the cluster has had.
+/// Largest number of times that missing files are uploaded for one change. One upload may not suffice,
+/// because a concurrent change of the stack can delete files that the cluster had a moment ago.
 const MAX_UPLOADS: usize = 3;
 
 /// Reason why a stack does not run.
@@ -192,6 +193,8 @@ impl Client {
         let chunks =
             spec.project.as_mut().map(|project| std::mem::take(&mut project.chunks)).unwrap_or_default();
         let expected_version = Some(planned_version);
+        // The spec is sent without the contents of its files. The cluster either applies it, or responds with
+        // the digests of the chunks that it lacks. Those chunks are uploaded before the next attempt.
         for _ in 0..=MAX_UPLOADS {
             let request = ApplyStackRequest {
                 request_id: request_id(),
@@ -221,9 +224,10 @@ impl Client {
     pub async fn check_stack_level(&self, spec: &StackSpec) -> Result<()> {
         let mounts = spec.project.as_ref().map_or(&[][..], |project| &project.mounts);
         let needs_files = mounts.iter().any(|mount| mount.is_chosen && mount.meaning() == Meaning::Project);
-        let services =
-            spec.services.values().map(find_service_level).chain([needs_files.then_some(Level::SIXTH)]);
-        self.check_level(services.chain(spec.volumes.values().map(find_volume_level)).max().flatten()).await
+        let for_files = needs_files.then_some(Level::SIXTH);
+        let for_services = spec.services.values().filter_map(find_service_level).max();
+        let for_volumes = spec.volumes.values().filter_map(find_volume_level).max();
+        self.check_level(for_files.max(for_services).max(for_volumes)).await
     }
 
     /// Checks that the controllers know the settings of a volume.
@@ -264,18 +268,20 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     }
     let devices = container.and_then(|container| container.devices.as_ref());
     let has_shares = devices.is_some_and(|devices| devices.requests.iter().any(|request| request.share > 0));
+    let changes_by_itself = spec.scale.is_some() || spec.image_policy.is_some();
+    let has_canary_or_parameters = spec.canary.is_some() || !spec.parameters.is_empty();
+    if changes_by_itself || has_canary_or_parameters || has_shares {
+        return Some(Level::SIXTH);
+    }
     match &spec.schedule {
-        _ if spec.scale.is_some() => Some(Level::SIXTH),
-        _ if spec.image_policy.is_some() => Some(Level::SIXTH),
-        _ if spec.canary.is_some() => Some(Level::SIXTH),
-        _ if !spec.parameters.is_empty() || has_shares => Some(Level::SIXTH),
         Some(schedule) if schedule.suspended => Some(Level::SIXTH),
         Some(_) => Some(Level::FIFTH),
         None => container?.csi_driver.is_some().then_some(Level::FIFTH),
     }
 }
 
-/// The same for a volume. The controllers report invalid settings.
+/// Returns the feature level that a volume needs, if older controllers would ignore a part of it. Returns
+/// `None` for invalid settings, which the controllers report.
 fn find_volume_level(spec: &VolumeSpec) -> Option<Level> {
     let level = convert_volume_spec(spec.clone()).ok()?.level();
     (level >= Level::FIFTH).then_some(level)

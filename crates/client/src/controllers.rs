@@ -17,7 +17,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Longest delay between two attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Time after which [`Hooks::report_retries`] learns why a call is being retried.
+/// Time for which a call has to fail before [`Hooks::report_retries`] is called.
 const RETRY_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns endless delays between attempts. They begin with `first`, and double up to 2 seconds.
@@ -29,7 +29,7 @@ pub fn retry_delays(first: Duration) -> ExponentialBackoff {
         .build()
 }
 
-/// Additions of a program to its calls. By default, each does nothing.
+/// Callbacks with which a program extends its calls. By default, each does nothing.
 #[tonic::async_trait]
 pub trait Hooks: Send + Sync {
     /// Runs before each attempt, for one attempt at a time. Returns whether it has replaced the credentials,
@@ -41,13 +41,13 @@ pub trait Hooks: Send + Sync {
         Ok(false)
     }
 
-    /// Learns of a new connection.
+    /// Runs after a new connection has been opened.
     async fn use_connection(&self, _connection: &Connected, _dialer: &Dialer) {}
 
     /// Runs before a write, and may add headers.
     fn prepare_write(&self, _headers: &mut MetadataMap) {}
 
-    /// Learns, once for each call, that it has failed for a second and is retried for the `remaining` time.
+    /// Runs once for a call that has been failing for a second, and will be retried for the `remaining` time.
     fn report_retries(&self, _cause: &Error, _remaining: Duration) {}
 }
 
@@ -59,7 +59,7 @@ pub struct Controllers {
     pub dialer: Dialer,
     /// Timeout of a call, including its retries.
     pub timeout: Duration,
-    /// Additions to calls.
+    /// Callbacks that run during calls.
     pub hooks: Arc<dyn Hooks>,
     /// Connection in use, unless it is known to be broken.
     connection: Mutex<Option<Connected>>,
@@ -98,7 +98,8 @@ impl Controllers {
             if Instant::now() + delay >= deadline {
                 break;
             }
-            if started.elapsed() >= RETRY_NOTICE_DELAY && !std::mem::replace(&mut is_reported, true) {
+            if started.elapsed() >= RETRY_NOTICE_DELAY && !is_reported {
+                is_reported = true;
                 self.hooks.report_retries(&last_error, deadline.duration_since(Instant::now()));
             }
             sleep(delay).await;

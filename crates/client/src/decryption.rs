@@ -1,5 +1,11 @@
 //! Decrypts the files of a stack that SOPS has encrypted, between loading and planning it. The plain values
 //! are then in the stack's secrets, and nowhere else.
+//!
+//! SOPS encrypts each file with a data key, and stores that key in the file, encrypted for each recipient.
+//! The user's own keys are tried first. If none fits, the cluster decrypts the data key with the stack's key.
+//! The file itself is always decrypted by this client.
+//!
+//! Only secrets and variables are decrypted. Encrypted configs and mounted files cause a warning.
 
 use crate::{Client, Error, ErrorKind, Result, apply::Stack};
 use std::collections::BTreeSet;
@@ -15,7 +21,7 @@ use wharf_sops::{DataKey, EncryptedFile, Identity, is_encrypted_value};
 pub struct Keys {
     /// Stack whose key in the cluster is used.
     pub stack: String,
-    /// True for the key of the previews of that stack's source.
+    /// True to use the separate key for preview deployments of the stack's Git source.
     pub previews: bool,
     /// Keys of the user, which are tried first.
     pub identities: Vec<Identity>,
@@ -75,8 +81,8 @@ fn create_error(name: &str, cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, format!("cannot decrypt {name}: {cause}"))
 }
 
-/// Fails if a secret would be one value of an encrypted file. The reader of a secret's `file` finds that by
-/// itself.
+/// Fails if a secret's `content` or `environment` is a single encrypted value, which cannot be decrypted
+/// without the rest of its file. A secret's `file` is checked later, when it is parsed.
 pub(crate) fn reject_ciphertext(project: &wharf_compose::Project) -> Result<()> {
     for secret in project.secrets.values() {
         if let Origin::Content(value) | Origin::Environment { value, .. } = &secret.origin

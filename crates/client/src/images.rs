@@ -1,5 +1,12 @@
 //! Images of a stack: gives their names a registry, and pins their tags to digests, so that all nodes run the
 //! same image, including nodes that start tasks later.
+//!
+//! Before a stack is planned, a name such as `web:1` passes these steps:
+//!
+//! 1. [`PreferredRegistry::apply`] (optional) prefixes it with a preferred registry that has the image.
+//! 2. [`qualify_images`] prefixes the remaining short names with the cluster's default registry.
+//! 3. [`ShortNames::list_moves`] rejects a short name that now leads to another registry than before.
+//! 4. [`pin_images`] asks the registry for the digest, and appends it: `web:1@sha256:...`.
 
 use crate::{Client, Error, ErrorKind, Result, objects::list_request};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
@@ -74,7 +81,8 @@ pub trait Resolver: Sync {
     async fn has_image(&self, image: &str) -> Result<bool, Unresolved> {
         match limit_time(self.resolve_digest(image)).await {
             Err(unresolved) if unresolved.reason == Reason::Missing => Ok(false),
-            resolved => resolved.map(|_| true),
+            Err(unresolved) => Err(unresolved),
+            Ok(_) => Ok(true),
         }
     }
 }
@@ -187,9 +195,9 @@ pub struct ImageProblem {
     pub service: String,
     /// Name about which the registry was asked.
     pub image: String,
-    /// Failure of the question.
+    /// Reason why the image is not confirmed.
     pub cause: Unresolved,
-    /// True if the service stays with what it has in the cluster.
+    /// True if the service keeps the image that it already uses in the cluster.
     pub keeps_current: bool,
     /// True if the stack must not be applied.
     pub is_error: bool,
@@ -199,9 +207,9 @@ pub struct ImageProblem {
 pub struct PreferredRegistry<'a> {
     /// Its host.
     pub host: &'a str,
-    /// Registry for the images that it does not have.
+    /// Fallback for the images that `host` does not have.
     pub default_registry: &'a str,
-    /// Full names of images that it is going to have, because they are built.
+    /// Full names of the images that are about to be built and pushed to `host`.
     pub built: BTreeSet<String>,
 }
 
@@ -213,16 +221,20 @@ impl PreferredRegistry<'_> {
         (is_short && self.host != self.default_registry).then(|| format!("{}/{image}", self.host))
     }
 
-    /// Adds this registry to unqualified image names, if it has the image, or the stack uses the image from
-    /// there. Returns the services for which the registry does not answer. That is an error unless the
-    /// service already uses the default registry, which may have a stranger's image of the same name.
+    /// Adds this registry to unqualified image names, if it has the image, or the stack already uses the
+    /// image from there.
+    ///
+    /// Returns the services for which this registry does not answer. Falling back to the default registry
+    /// could select a stranger's image of the same name, so it is an error unless the service already uses
+    /// that image.
     pub async fn apply(
         &self,
         images: Vec<Image<'_>>,
         current: &CurrentImages,
         resolver: &dyn Resolver,
     ) -> Vec<ImageProblem> {
-        // These need no request, so services keep them even if the registry does not respond.
+        // Images that are built or already in use need no request, so services keep them even if the registry
+        // does not respond.
         let is_known = |name: &String| {
             self.built.contains(name) || current.0.values().any(|image| strip_digest(image) == name)
         };
@@ -259,15 +271,15 @@ impl PreferredRegistry<'_> {
 pub struct ShortNames(BTreeSet<String>);
 
 impl ShortNames {
-    /// Finds the services of a stack whose names have not got their registries yet.
+    /// Finds the services with short image names. Call it before the names are qualified.
     pub fn find(spec: &mut StackSpec) -> Self {
         let short =
             list_images(spec).into_iter().filter(|image| explicit_registry(&image.container.image).is_none());
         ShortNames(short.map(|image| image.service.to_owned()).collect())
     }
 
-    /// Returns an error for each of these services that uses the same repository of another registry than
-    /// `spec` has now. A mirror does not count, because an admin has declared that it has the same images.
+    /// Returns an error for each of these services whose image would keep its repository but move to another
+    /// registry. A move to a mirror is allowed, because an admin has declared that it has the same images.
     pub fn list_moves<'a>(
         &self,
         spec: &mut StackSpec,
@@ -280,7 +292,10 @@ impl ShortNames {
         }
         let mut problems = Vec::new();
         for Image { service, container } in list_images(spec) {
-            let Some(before) = current.0.get(service).filter(|_| self.0.contains(service)) else { continue };
+            if !self.0.contains(service) {
+                continue;
+            }
+            let Some(before) = current.0.get(service) else { continue };
             let from = image_registry(before);
             let to = image_registry(&container.image);
             let name = strip_registry(&container.image);
@@ -307,11 +322,12 @@ impl ShortNames {
 /// Returns the name of an image as it is written without its registry.
 fn strip_registry(image: &str) -> &str {
     let path = explicit_registry(image).and_then(|host| image.get(host.len() + 1..)).unwrap_or(image);
-    path.strip_prefix("library/").filter(|_| image_registry(image) == DOCKER_HUB).unwrap_or(path)
+    if image_registry(image) == DOCKER_HUB { path.strip_prefix("library/").unwrap_or(path) } else { path }
 }
 
-/// Adds digests to images, and returns the services whose image has none. These keep the digest that they
-/// have in the cluster, or stay unpinned. The latter is an error if their nodes cannot pull the image.
+/// Adds digests to images, and returns the services whose digest was not found. Such a service keeps the
+/// digest that it has in the cluster, or else stays unpinned. An unpinned image is an error if the nodes will
+/// be unable to pull it.
 pub async fn pin_images(
     images: Vec<Image<'_>>,
     current: &CurrentImages,

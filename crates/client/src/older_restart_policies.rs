@@ -1,8 +1,9 @@
 //! Keeps the restart policies of stacks that a client from before feature level 7 has created.
 //!
-//! Those clients took a file with one of Wharf's own keys in `deploy` for a file of Swarm, so its services
-//! got the policy `any`. The same file now means `on-failure`. Applying it must neither replace healthy
-//! tasks, nor let a server stay down after exit code 0.
+//! The default restart policy depends on the dialect of a Compose file. The older clients treated a file as a
+//! Swarm file if `deploy` had one of Wharf's own keys, such as a canary, so its services got the policy
+//! `any`. The same file now gives `on-failure`. Applying it again must neither replace healthy tasks, nor let
+//! a server stay down after exit code 0. So existing services keep `any`.
 
 use crate::{Client, ErrorKind, Result, objects::list_request};
 use wharf_cluster::{

@@ -18,10 +18,20 @@ use crate::{Client, ErrorKind, MAX_MESSAGE_BYTES, Result, objects::list_request}
 
 /// Longest wait for a leader. An election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
-/// Largest number of services whose tasks are read.
+/// Largest number of suspects: services that look unhealthy, and whose tasks are therefore read.
 const MAX_SUSPECTS: usize = 50;
 
-/// Returns the problems of one stack with their causes, or with an empty name all that the caller may see.
+/// Reason why the leader has not provided the list of problems.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fallback {
+    /// No leader has responded, so the objects are read from any controller, and may be stale.
+    NoLeader,
+    /// The controllers do not know the call.
+    OldControllers,
+}
+
+/// Returns the problems of one stack with their causes. If `stack` is empty, returns all problems that the
+/// caller may see.
 ///
 /// # Errors
 /// As [`Client::call`]. Without a leader, only admins get a list.
@@ -30,16 +40,23 @@ pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
         let mut api = ProblemApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
         api.list_problems(ListProblemsRequest { stack: stack.to_owned(), past: false }).await
     });
-    let stale = match tokio::time::timeout(LEADER_TIMEOUT, call).await {
+    let fallback = match tokio::time::timeout(LEADER_TIMEOUT, call).await {
         Ok(Ok(problems)) => return Ok(problems),
-        // Older controllers allow unknown calls only to admins. A user without a role gets the next refusal.
         Ok(Err(error)) => match error.status().map(tonic::Status::code) {
-            Some(Code::Unimplemented | Code::PermissionDenied) => false,
-            _ if error.kind == ErrorKind::Unreachable => true,
+            // Older controllers deny unknown calls to non-admin users. If the user really lacks permissions,
+            // the reads of the fallback are denied, too.
+            Some(Code::Unimplemented | Code::PermissionDenied) => Fallback::OldControllers,
+            _ if error.kind == ErrorKind::Unreachable => Fallback::NoLeader,
             _ => return Err(error),
         },
-        Err(_) => true,
+        Err(_) => Fallback::NoLeader,
     };
+    derive_problems(client, stack, fallback).await
+}
+
+/// Derives the list of problems from the cluster's objects, and notes why it is incomplete.
+async fn derive_problems(client: &Client, stack: &str, fallback: Fallback) -> Result<Problems> {
+    let stale = fallback == Fallback::NoLeader;
     let select = |kind| GetRequest { stale, ..list_request(kind) };
     let controllers: Vec<Controller> = client.list(&select(Kind::Controller)).await?;
     let mut problems =
@@ -78,9 +95,11 @@ async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> 
     }
     tasks.sort_by(|one, other| one.service.cmp(&other.service));
     let judge = |service: &Service| {
-        let own = &tasks[tasks.partition_point(|task| task.service < service.name)..];
-        let own = &own[..own.partition_point(|task| task.service == service.name)];
-        find_service_problem(service, own, now).or_else(|| find_ended_server(service, own, false))
+        let start = tasks.partition_point(|task| task.service < service.name);
+        let end = tasks.partition_point(|task| task.service <= service.name);
+        let service_tasks = &tasks[start..end];
+        find_service_problem(service, service_tasks, now)
+            .or_else(|| find_ended_server(service, service_tasks, false))
     };
     let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, false, now));
     Ok(nodes

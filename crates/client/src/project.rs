@@ -1,11 +1,11 @@
 //! Compose projects with their files.
 //!
-//! * [`Loader`] reads a project from this machine, or from a [`FileTree`] that nothing can lead out of
+//! * [`Loader`] reads a project from this machine, or from a [`FileTree`] that no path or link can escape
 //! * `collect` gathers the files for the cluster; `scan` lists the files of one mount, and `write_heuristics`
-//!   finds signs of data
-//! * `data` tells the data in a large directory from the files of the project
-//! * `upload` sends existing data, which is too large or too fragile to travel with the project
-//! * [`StoredProject`] is a project as the cluster gives it back; `transfer` has the calls
+//!   guesses whether a service writes to it
+//! * `data` separates the data in a large directory, such as a database, from the files of the project
+//! * `upload` sends such data to a node, because it is too large or too fragile to be stored with the project
+//! * [`StoredProject`] is a project as the cluster returns it; `transfer` has the calls
 
 mod collect;
 mod data;
@@ -24,8 +24,8 @@ pub use upload::Upload;
 
 use std::path::{Path, PathBuf};
 
-/// Returns the directory in which the project of a stack pretends to be, if it comes from no directory of a
-/// client. Below feature level 7, nodes keep the data of its relative mounts there.
+/// Returns the virtual directory of a stack's project that was not loaded from a client's disk. Below feature
+/// level 7, nodes keep the data of the project's relative mounts there.
 pub fn default_root(stack: &str) -> PathBuf {
     Path::new(wharf_proto::project::RELOCATED_ROOTS).join(stack)
 }

@@ -1,4 +1,12 @@
 //! Waits until services have reached their desired state, and reports the progress.
+//!
+//! A command calls [`record_state`] before it makes a change, so that earlier rollouts and failed tasks are
+//! not blamed on the change. Afterwards, [`wait_until_running`] watches the services and tasks of a
+//! [`Scope`], and computes a [`ServiceStatus`] for each service after every batch of updates. The wait ends
+//! when all services are done, when a service has failed and no automatic rollback is in progress, or at the
+//! timeout.
+//!
+//! Services and tasks arrive in two separate watches, so either can be slightly ahead of the other.
 
 mod monitor;
 mod removal;
@@ -167,7 +175,7 @@ pub async fn wait_until_running(
     wait_timeout: Duration,
     report: Report<'_>,
 ) -> Result<(), ApplyError> {
-    let mut follower = RolloutWatcher {
+    let mut watcher = RolloutWatcher {
         scope,
         before,
         services: BTreeMap::new(),
@@ -176,23 +184,10 @@ pub async fn wait_until_running(
         monitor: TaskMonitor::default(),
         failed_services: Vec::new(),
     };
-    let Ok(ended) = timeout(wait_timeout, follower.run(client, report)).await else {
-        let incomplete = follower.services.values().filter(|service| {
-            count_reached(service) < service.desired
-                || service.rollout.as_ref().is_some_and(|rollout| rollout.canary)
-        });
-        let awaits_verdict = |service: &Service| {
-            service.up_to_date > 0 && service.rollout.as_ref().is_some_and(|rollout| rollout.canary)
-        };
-        // Services that depend on one with a canary wait for it.
-        let is_undecided = incomplete.clone().any(awaits_verdict)
-            && incomplete.clone().all(|service| awaits_verdict(service) || !service.waiting.is_empty());
-        let subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
-        let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
-        follower.failed_services = incomplete.map(|service| service.name.clone()).collect();
-        return Err(follower.create_error(follower.add_task_reasons(&message), true));
-    };
-    ended
+    match timeout(wait_timeout, watcher.run(client, report)).await {
+        Ok(result) => result,
+        Err(_) => Err(watcher.into_timeout_error(wait_timeout)),
+    }
 }
 
 /// State of [`wait_until_running`].
@@ -213,10 +208,9 @@ struct RolloutWatcher<'a> {
 
 impl RolloutWatcher<'_> {
     async fn run(&mut self, client: &Client, report: Report<'_>) -> Result<(), ApplyError> {
-        // The flag distinguishes updates of services (true) from updates of tasks (false).
         let watch = |kind| {
             let updates = Watch::new(client, self.scope.request(kind)).updates();
-            updates.map(move |update| (kind == Kind::Service, update)).boxed()
+            updates.map(move |update| (kind, update)).boxed()
         };
         let updates = futures::stream::select(watch(Kind::Service), watch(Kind::Task));
         let mut batches = pin!(updates.ready_chunks(MAX_BATCH));
@@ -230,13 +224,17 @@ impl RolloutWatcher<'_> {
             };
             // The streams of updates do not end, so this is not reached.
             let Some(batch) = next else { return Ok(()) };
-            for (of_services, update) in batch {
+            for (kind, update) in batch {
                 let update = update?;
                 if let Update::Removed(Object { object: Some(object::Object::Service(service)) }) = &update {
                     report(Progress::Removed(&service.name));
                     self.handle_removal(client, service).await?;
                 } else if self.apply(update) {
-                    *if of_services { &mut services_listed } else { &mut tasks_listed } = true;
+                    if kind == Kind::Service {
+                        services_listed = true;
+                    } else {
+                        tasks_listed = true;
+                    }
                 }
             }
             if services_listed && tasks_listed && self.check(report)? {
@@ -245,8 +243,26 @@ impl RolloutWatcher<'_> {
         }
     }
 
-    /// Fails if a service that must exist is gone. A rollback removes the new services that have waited for
-    /// the failed service, and has the better reason.
+    /// Returns the error for a wait that has timed out.
+    fn into_timeout_error(mut self, wait_timeout: Duration) -> ApplyError {
+        let has_canary = |service: &Service| service.rollout.as_ref().is_some_and(|rollout| rollout.canary);
+        let incomplete = self
+            .services
+            .values()
+            .filter(|service| count_reached(service) < service.desired || has_canary(service));
+        let awaits_verdict = |service: &Service| service.up_to_date > 0 && has_canary(service);
+        // Blame the canaries if all other incomplete services only wait for their dependencies.
+        let is_undecided = incomplete.clone().any(awaits_verdict)
+            && incomplete.clone().all(|service| awaits_verdict(service) || !service.waiting.is_empty());
+        let subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
+        let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
+        self.failed_services = incomplete.map(|service| service.name.clone()).collect();
+        self.create_error(self.add_task_reasons(&message), true)
+    }
+
+    /// Fails if a service that must exist is gone, unless another service is being rolled back. A rollback
+    /// removes the new services that were waiting for the failed service, and that failure is the more useful
+    /// error.
     async fn handle_removal(&mut self, client: &Client, removed: &Service) -> Result<(), ApplyError> {
         self.services.remove(&removed.name);
         if !self.scope.expected_services().contains(&removed.name) {
@@ -332,7 +348,8 @@ impl RolloutWatcher<'_> {
                 }
             }
         }
-        // Services that were changed together return together. The error describes the result.
+        // Services that were changed together are rolled back together. Wait for the end of the rollback, so
+        // that the error can describe its result.
         let is_rolling_back = self.list_automatic_rollbacks().any(|state| state == RolloutState::RollingBack);
         if failures.is_empty() || is_rolling_back {
             self.failed_services.clear();
@@ -348,7 +365,8 @@ impl RolloutWatcher<'_> {
 
     fn find_automatic_rollback(&self, service: &Service) -> Option<RolloutState> {
         let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
-        rollout.state().filter(|_| self.before.rollouts.get(&service.name) != Some(&rollout.since))
+        let is_new = self.before.rollouts.get(&service.name) != Some(&rollout.since);
+        if is_new { rollout.state() } else { None }
     }
 
     /// Returns the service, without its rollout if that had finished before the change. A requested rollback

@@ -1,5 +1,16 @@
 //! Collects the files of a loaded project that are uploaded to the cluster: the files that the loader has
 //! read, and the files that services mount.
+//!
+//! The source of a mount such as `./conf:/etc/app` is on the user's machine, but the container runs on a
+//! node. So each relative mount is described to the cluster in an [`OfferedMount`], with a proposed
+//! [`Meaning`]:
+//!
+//! * `Project`: files of the project, which are uploaded with it
+//! * `Copy`: the service probably writes there, and starts with a copy of the uploaded files
+//! * `Node`: data of a node, or a source that cannot be uploaded, for example because it is too large
+//!
+//! A *tree* is the listing of one mount's source. A *partial tree* lists a source without the data in it,
+//! such as a database. File contents are sent separately, in chunks that are named by their digests.
 
 use super::{
     data::list_data,
@@ -71,6 +82,7 @@ impl Origin<'_> {
 struct Collection<'a> {
     origin: &'a Origin<'a>,
     directory: PathBuf,
+    /// Directories that belong to the project; see `Origin::find_bounds`.
     bounds: Vec<PathBuf>,
     /// Files that were read, and links on the way to files and mounts. Their entries have no paths yet.
     entries: BTreeMap<PathBuf, ProjectEntry>,
@@ -88,6 +100,14 @@ struct Candidate<'a> {
     /// Absolute path.
     source: &'a str,
     found: io::Result<ResolvedEntry>,
+}
+
+/// Decision about the source of a mount.
+struct Classification {
+    meaning: Meaning,
+    /// Explanation for users, if the meaning was guessed and is not `Meaning::Project`. Otherwise empty.
+    reason: String,
+    content: Content,
 }
 
 /// Returns the project for a stack's spec. `variables` are the environment variables that have to be kept.
@@ -125,6 +145,7 @@ pub(super) fn collect_project(
     }
     let offers = collection.add_mounts(project)?;
 
+    // The uploaded project is rooted at `top`, the deepest directory that contains all of its files.
     let paths =
         collection.entries.keys().chain(collection.trees.keys()).chain(collection.partial_trees.keys());
     let top = paths.fold(collection.directory.as_path(), |top, path| find_common_ancestor(top, path));
@@ -167,7 +188,9 @@ impl Collection<'_> {
 
     fn add_links(&mut self, found: &ResolvedEntry) {
         for (path, target) in &found.links {
-            if let Some(link) = scan::create_link(String::new(), target).filter(|_| self.is_inside(path)) {
+            if self.is_inside(path)
+                && let Some(link) = scan::create_link(String::new(), target)
+            {
                 self.entries.insert(path.clone(), link);
             }
         }
@@ -219,9 +242,11 @@ impl Collection<'_> {
         });
         let mut offers = Vec::new();
         for candidate in &candidates {
-            let (meaning, reason, content) = self.add_mount(candidate)?;
+            let Classification { meaning, reason, content } = self.add_mount(candidate)?;
             let path = candidate.found.as_ref().ok().map(|found| found.path.clone());
-            if let Some(path) = path.as_ref().filter(|_| (meaning, content) == (Meaning::Node, Content::Data))
+            if meaning == Meaning::Node
+                && content == Content::Data
+                && let Some(path) = &path
             {
                 self.add_partial_tree(candidate, path);
             }
@@ -246,6 +271,7 @@ impl Collection<'_> {
         Ok(offers)
     }
 
+    /// Returns the source relative to the project's directory, such as `./conf` or `../shared`.
     fn name_source(&self, candidate: &Candidate<'_>) -> String {
         let directory = self.origin.input.find_project_dir();
         let source = Path::new(candidate.source);
@@ -256,13 +282,14 @@ impl Collection<'_> {
         name.trim_end_matches('/').to_owned()
     }
 
+    /// Returns whether the Compose file explicitly marks the mount with `:rw`.
     fn says_writable(&self, candidate: &Candidate<'_>) -> bool {
         !candidate.mount.read_only && self.origin.relative_mounts.get(candidate.source) == Some(&true)
     }
 
-    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, the reason if that is
-    /// not the project, and what the source contains.
-    fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content)> {
+    /// Classifies a mount, and adds its files if the cluster may need them. A source that cannot be uploaded
+    /// becomes a path of the node, unless the user has demanded the project's files.
+    fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<Classification> {
         match (candidate.mount.from, self.try_add_mount(candidate)) {
             (_, Ok(guess)) => Ok(guess),
             (Some(MountFrom::Project), Err(reason)) => Err(Error::new(
@@ -273,9 +300,11 @@ impl Collection<'_> {
                     self.name_source(candidate)
                 ),
             )),
-            (_, Err(reason)) => {
-                Ok((Meaning::Node, reason.to_string(), self.classify_remaining(candidate, &reason)))
-            }
+            (_, Err(reason)) => Ok(Classification {
+                meaning: Meaning::Node,
+                reason: reason.to_string(),
+                content: self.classify_remaining(candidate, &reason),
+            }),
         }
     }
 
@@ -292,12 +321,14 @@ impl Collection<'_> {
         }
         // If the remaining files cannot be uploaded either, the plan says that no file is uploaded.
         let Ok(mut listing) = scan::list_entries(tree, top, &(&self.data | &data)) else { return };
-        if listing.has_only_placeholders() || self.check_room(&listing).is_err() {
+        if listing.has_only_placeholders() || self.check_size_limits(&listing).is_err() {
             return;
         }
         let Ok(chunks) = scan::read_files(tree, top, &mut listing) else { return };
         self.chunks.extend(chunks);
-        candidate.found.iter().for_each(|found| self.add_links(found));
+        if let Ok(found) = &candidate.found {
+            self.add_links(found);
+        }
         let names = data.iter().filter_map(|path| Some(path.strip_prefix(top).ok()?.to_str()?.to_owned()));
         let data = Vec::from_iter(names.collect::<BTreeSet<String>>());
         self.partial_trees.insert(top.to_owned(), PartialTree { listing: Some(listing), data });
@@ -331,13 +362,14 @@ impl Collection<'_> {
         }
     }
 
-    fn try_add_mount(
-        &mut self,
-        candidate: &Candidate<'_>,
-    ) -> Result<(Meaning, String, Content), UploadBlocker> {
+    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<Classification, UploadBlocker> {
         let Candidate { mount, source, .. } = *candidate;
         if mount.from == Some(MountFrom::Node) {
-            return Ok((Meaning::Node, String::new(), Content::Unknown));
+            return Ok(Classification {
+                meaning: Meaning::Node,
+                reason: String::new(),
+                content: Content::Unknown,
+            });
         }
         let found = candidate.found.as_ref().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => UploadBlocker::new("it does not exist in the project"),
@@ -346,6 +378,7 @@ impl Collection<'_> {
         if mount.from.is_none() && !self.is_inside(&found.path) {
             return Err(UploadBlocker::new("it is outside of the project"));
         }
+        // Several mounts can have the same source, which is scanned and read only once.
         let mut scanned = None;
         let listing = match self.trees.get(&found.path) {
             Some(known) => known,
@@ -361,20 +394,23 @@ impl Collection<'_> {
             if self.origin.is_local && has_database(listing) { Content::Data } else { Content::Files };
         if content == Content::Files || meaning != Meaning::Node {
             if let Some(mut listing) = scanned {
-                self.check_room(&listing)?;
+                self.check_size_limits(&listing)?;
                 self.chunks.extend(scan::read_files(self.origin.tree, &found.path, &mut listing)?);
                 self.trees.insert(found.path.clone(), listing);
             }
             self.add_links(found);
         }
-        Ok((meaning, reason, content))
+        Ok(Classification { meaning, reason, content })
     }
 
-    /// Adds the file owners that a container may need: all owners where it writes, and elsewhere only owners
-    /// other than the author.
+    /// Records the file owners that a container may need: all non-root owners in mounts that it can write,
+    /// and elsewhere only those who differ from the author, the owner of the project's directory.
     fn add_owners(&mut self, candidates: &[Candidate<'_>]) {
         let tree = self.origin.tree;
-        let Some(author) = tree.find_owner(&self.directory).filter(|_| self.origin.is_local) else { return };
+        let Some(author) = tree.find_owner(&self.directory) else { return };
+        if !self.origin.is_local {
+            return;
+        }
         let writers = candidates
             .iter()
             .filter(|candidate| !candidate.mount.read_only && candidate.mount.from.is_none());
@@ -391,7 +427,7 @@ impl Collection<'_> {
         }
     }
 
-    fn check_room(&self, added: &ProjectListing) -> Result<(), UploadBlocker> {
+    fn check_size_limits(&self, added: &ProjectListing) -> Result<(), UploadBlocker> {
         let subject = "with it, the project would have";
         let partial = self.partial_trees.values().filter_map(|tree| tree.listing.as_ref());
         let trees = self.trees.values().chain(partial).chain([added]).flat_map(|tree| &tree.entries);
@@ -426,15 +462,16 @@ fn list_candidates<'a>(origin: &Origin<'_>, project: &'a wharf_compose::Project)
     candidates
 }
 
-/// Makes the readers of a directory use the one to which another service writes, instead of the files of the
-/// project.
+/// If one service writes to a source, gives the other mounts of that source the same meaning, so that their
+/// services see what it writes. Mounts whose meaning the user has chosen stay as they are.
 fn follow_writers(offers: &mut [(OfferedMount, Option<PathBuf>)]) {
     let writers = offers.iter().filter(|(offer, _)| offer.meaning() != Meaning::Project);
     let writers: BTreeMap<String, OfferedMount> =
         writers.map(|(offer, _)| (offer.source.clone(), offer.clone())).collect();
     for (offer, _) in offers {
-        if let Some(writer) =
-            writers.get(&offer.source).filter(|_| offer.meaning() == Meaning::Project && !offer.is_chosen)
+        if offer.meaning() == Meaning::Project
+            && !offer.is_chosen
+            && let Some(writer) = writers.get(&offer.source)
         {
             offer.meaning = writer.meaning;
             offer.reason = format!("service {} uses this path", writer.service);

@@ -25,9 +25,11 @@ pub(super) fn list_data(
     let mut data: BTreeSet<PathBuf> =
         list_ignored(&root.join(top)).iter().map(|path| top.join(path)).collect();
     let mut waiting = vec![top.to_owned()];
-    let mut count = 0;
+    let mut project_entries = 0;
     // With more entries, the remaining files cannot be uploaded either.
-    while let Some(path) = waiting.pop().filter(|_| count <= MAX_MOUNT_ENTRIES) {
+    while project_entries <= MAX_MOUNT_ENTRIES
+        && let Some(path) = waiting.pop()
+    {
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         if data.contains(&path) || excluded.contains(&path) || is_git_directory(name) {
             continue;
@@ -40,10 +42,10 @@ pub(super) fn list_data(
                     data.insert(path);
                 } else {
                     waiting.extend(names.iter().map(|name| path.join(name)));
-                    count += 1;
+                    project_entries += 1;
                 }
             }
-            _ => count += 1,
+            _ => project_entries += 1,
         }
     }
     data
@@ -53,7 +55,7 @@ pub(super) fn list_data(
 /// program.
 fn list_ignored(directory: &Path) -> Vec<PathBuf> {
     let mut git = Command::new("git");
-    // This setting of a repository names a program.
+    // A repository's own configuration could otherwise make Git run any program as its fsmonitor.
     git.args(["-c", "core.fsmonitor=false", "-C"]).arg(directory);
     let find_ignored = ["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"];
     let Ok(output) = git.args(find_ignored).output() else { return Vec::new() };

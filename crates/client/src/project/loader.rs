@@ -38,8 +38,8 @@ impl<'a> Loader<'a> {
         Loader { tree: None, root: "/".into(), contents: RefCell::default(), used: RefCell::default() }
     }
 
-    /// Returns a loader for a tree that pretends to be at the absolute path `root`. No key and no link makes
-    /// it read anything else, or anything in `.git`.
+    /// Returns a loader for a tree that is treated as if it were at the absolute path `root`. Neither a path
+    /// in a Compose file nor a link can make it read outside of the tree, or in `.git`.
     pub fn confined(tree: &'a dyn FileTree, root: &Path) -> Self {
         Loader { tree: Some(tree), root: root.to_owned(), ..Loader::local() }
     }
@@ -59,9 +59,9 @@ impl<'a> Loader<'a> {
     /// # Errors
     /// If it cannot be read, or is outside of the tree.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let known = self.contents.borrow().get(path).cloned();
-        let content = match (known, self.tree) {
-            (Some(known), _) => known,
+        let cached = self.contents.borrow().get(path).cloned();
+        let content = match (cached, self.tree) {
+            (Some(cached), _) => cached,
             (None, None) if path == Path::new("-") => read_up_to(io::stdin(), MAX_FILE_BYTES)?,
             (None, None) => read_up_to(File::open(path)?, MAX_FILE_BYTES)?,
             (None, Some(tree)) => {
@@ -142,11 +142,14 @@ impl<'a> Loader<'a> {
         project: &Project,
         texts: &BTreeSet<PathBuf>,
     ) -> BTreeMap<String, String> {
+        // Candidates are the variables whose names occur in the files, and Compose's own settings.
         let texts: Vec<String> =
             texts.iter().filter_map(|path| encoding::decode(self.read(path).ok()?).ok()).collect();
         let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
         let mut words: BTreeSet<&str> = texts.iter().flat_map(|text| text.split(is_separator)).collect();
-        words.extend(texts.iter().any(|text| text.contains('~')).then_some("HOME"));
+        if texts.iter().any(|text| text.contains('~')) {
+            words.insert("HOME");
+        }
         let mut trial = LoadInput { project_name: Some(project.name.clone()), ..input.clone() };
         trial.environment.retain(|name, _| {
             name.starts_with("COMPOSE_") || name.split(is_separator).all(|word| words.contains(word))
@@ -155,9 +158,11 @@ impl<'a> Loader<'a> {
         if candidates.is_empty() {
             return candidates;
         }
-        let wanted = self.create_spec(project);
+        // Load the project again without each candidate. If the spec changes, try an empty value, and keep
+        // the real value only if the spec depends on it.
+        let original_spec = self.create_spec(project);
         let is_same = |trial: &LoadInput| {
-            self.load_project(trial).is_ok_and(|loaded| self.create_spec(&loaded.project) == wanted)
+            self.load_project(trial).is_ok_and(|loaded| self.create_spec(&loaded.project) == original_spec)
         };
         for (name, value) in candidates {
             trial.environment.remove(&name);

@@ -200,9 +200,11 @@ impl TryFrom<v1::Project> for StoredProject {
             project.chunks.get(digest).is_some_and(|chunk| chunk.len() == size)
         };
         let is_complete = listing.chunks().all(has_chunk);
-        match listing.layout.take().filter(|layout| is_complete && layout.root.starts_with('/')) {
-            Some(layout) => Ok(StoredProject { listing, layout, chunks: project.chunks }),
-            None => Err(Error::new(ErrorKind::Invalid, "project: is incomplete")),
+        match listing.layout.take() {
+            Some(layout) if is_complete && layout.root.starts_with('/') => {
+                Ok(StoredProject { listing, layout, chunks: project.chunks })
+            }
+            _ => Err(Error::new(ErrorKind::Invalid, "project: is incomplete")),
         }
     }
 }

@@ -107,11 +107,11 @@ pub(super) struct ResolvedEntry {
     pub(super) links: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Follows an absolute path in a tree that pretends to be at `root`. Fails if it leaves the tree, also for a
-/// part of the way.
+/// Resolves an absolute path like `realpath`, in a tree that is treated as if it were at `root`. Fails if any
+/// step leaves the tree or enters `.git`.
 pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<ResolvedEntry> {
     let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not part of the project");
-    // The next part is the last one.
+    // `rest` is a stack of the components that remain, so they are stored in reverse order.
     let split = |path: &Path| -> Vec<OsString> {
         let parts = path.components().rev().filter(|part| *part != Component::CurDir);
         parts.map(|part| part.as_os_str().to_owned()).collect()

@@ -1,4 +1,10 @@
-//! Sends the existing data of a relative mount to the node that will have its volume.
+//! Sends the existing data of a relative mount, such as a database in `./data`, to the node that will have
+//! its volume. The plan of a stack lists the uploads that are needed. Before the stack is applied:
+//!
+//! 1. [`Client::locate_uploads`] finds the uploads that can be skipped, because this machine is the node.
+//! 2. [`Upload::list_all`] lists the files of the remaining uploads.
+//! 3. [`Client::upload_directory`] streams the files. The last request marks the upload as complete, and is
+//!    only sent if no file has changed since step 2.
 
 use crate::{Client, Error, Result};
 use bytes::Bytes;
@@ -96,8 +102,8 @@ impl Upload {
         Ok(Upload { planned: planned.clone(), bytes, entries })
     }
 
-    /// Reads and sends all entries. Returns `Ok` also if the receiver has gone, because that one knows why.
-    /// Blocks.
+    /// Reads and sends all entries. Blocks. Also returns `Ok` if the call has ended early, because its
+    /// response has the error.
     fn send_entries(&self, sender: &mut UpdateSender) -> Result<()> {
         sender.add(
             Path::new(""),
@@ -109,7 +115,7 @@ impl Upload {
                 return Ok(());
             }
         }
-        // Files of different moments may not fit together.
+        // Files that were copied at different moments may be inconsistent, so any change fails the upload.
         let find_version = |found: &Metadata| (found.len(), found.mtime(), found.mtime_nsec());
         let has_changed = |entry: &&Entry| {
             !fs::symlink_metadata(&entry.location)
@@ -127,6 +133,7 @@ impl Upload {
     }
 }
 
+/// Returns whether `path` is the source of a bind mount that the project of the stack describes.
 fn has_source(spec: &StackSpec, path: &str) -> bool {
     let offers = spec.project.iter().flat_map(|project| &project.mounts);
     let mut mounts = offers.filter_map(|offer| {
@@ -207,8 +214,9 @@ impl UpdateSender {
 }
 
 impl Client {
-    /// Returns `spec` with the node of each upload that is needless, because this machine is that node.
-    /// Returns `None` if all uploads are needed.
+    /// Asks the cluster whether a node already has the directory of an upload, because this machine is that
+    /// node. Returns a copy of `spec` in which such mounts name their node, or `None` if all uploads are
+    /// needed.
     ///
     /// # Errors
     /// As [`Client::call`].

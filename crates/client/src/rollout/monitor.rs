@@ -28,9 +28,11 @@ impl TaskMonitor {
         }
     }
 
-    /// Returns whether a running task is known to have passed a health check. One of its image shows only in
-    /// the state `starting`. That state proves nothing if the service has `post_start` hooks, because they
-    /// cause it, too.
+    /// Returns whether a running task is known to have passed a health check.
+    ///
+    /// A check in the service's spec is visible here. A check that the image defines is not, but it makes the
+    /// task pass through the state `starting`. That state proves nothing if the service has `post_start`
+    /// hooks, because they cause it, too.
     pub fn has_passed_health_check(&self, service: &Service, task: &Task) -> bool {
         let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
         let container = template.and_then(|template| template.container.as_ref());

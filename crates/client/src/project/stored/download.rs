@@ -13,8 +13,9 @@ use wharf_proto::v1::{ProjectEntry, project_entry::Kind};
 const VARIABLES_MODE: u32 = 0o600;
 
 impl StoredProject {
-    /// Changes the project so that neither its directory nor the command that applies it starts a program.
-    /// `environment` is the user's environment. Returns warnings.
+    /// Changes the project so that its author cannot run code on the user's machine, neither through Git
+    /// settings in its directory nor through the variables with which it is applied again. `environment` is
+    /// the user's environment. Returns warnings.
     pub fn prepare_download(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
         let mut warnings = self.disable_repositories();
         let outer_links = self.listing.entries.iter().filter(|entry| self.leads_outside(entry));
@@ -52,13 +53,14 @@ impl StoredProject {
                     .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied))
     }
 
-    /// Replaces the variables of the environment by another env file. In an environment, `LD_PRELOAD` or
-    /// `PATH` could name a program of the project. Returns a warning for each variable that has less effect
-    /// there.
+    /// Moves the project's variables to a new env file, so that the user need not export them: in the real
+    /// environment, `LD_PRELOAD` or `PATH` could name a program of the project. Returns a warning for each
+    /// variable that the user's environment overrides, or that another env file no longer sees.
     fn move_variables_to_file(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
         if self.layout.variables.is_empty() {
             return Vec::new();
         }
+        // Find the variables to which the existing env files refer, as `$NAME` or `${NAME}`.
         let mut env_files = self.list_env_files();
         let contents = env_files.iter().filter_map(|path| self.read_file(path).ok());
         let texts: String =
@@ -103,10 +105,10 @@ impl StoredProject {
         };
         match input.named_env_files() {
             Some(files) => files.iter().map(|path| shorten(path)).collect(),
-            None => Some(shorten(Path::new(".env")))
-                .into_iter()
-                .filter(|path| self.read_file(path).is_ok())
-                .collect(),
+            None => {
+                let default_file = shorten(Path::new(".env"));
+                if self.read_file(&default_file).is_ok() { vec![default_file] } else { Vec::new() }
+            }
         }
     }
 }
