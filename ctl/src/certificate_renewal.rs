@@ -1,6 +1,9 @@
 //! Renews the certificate of a context (the stored access to a cluster) while a command uses it. `Client`
-//! starts this once half of the certificate's lifetime is over, and when a rotation of the cluster's
-//! authority begins or ends. Copies of the context on other machines renew their own certificate.
+//! starts this once half of the certificate's lifetime is over, and when a rotation of the cluster's CA
+//! begins or ends. Copies of the context on other machines renew their own certificate.
+//!
+//! During a rotation, the client also *confirms* its new certificate after storing it. That tells the cluster
+//! that this identity no longer depends on the old CA.
 
 use crate::{
     contexts::Contexts,

@@ -60,7 +60,9 @@ impl Subscription {
     /// If no stream can be opened.
     pub async fn next(&mut self) -> Result<Message> {
         let Some(stream) = &mut self.stream else {
-            if !std::mem::replace(&mut self.is_first_attempt, false) {
+            if self.is_first_attempt {
+                self.is_first_attempt = false;
+            } else {
                 sleep(self.interval.or_else(|| self.delays.next()).unwrap_or(RETRY_DELAY)).await;
             }
             let request = &self.request;
@@ -188,7 +190,8 @@ impl KnownObjects {
                 self.pending.push_back(Update::Removed(object));
             }
         }
-        if !std::mem::replace(&mut self.is_first_list_reported, true) {
+        if !self.is_first_list_reported {
+            self.is_first_list_reported = true;
             self.pending.push_back(Update::Listed);
         }
     }

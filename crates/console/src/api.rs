@@ -30,7 +30,7 @@ pub struct Visitor {
     pub has_session: bool,
     /// Connection to the API, whose calls have the rights of the visitor.
     pub transport: Transport,
-    /// Hash of the cluster's newest authority, for the codes of new users.
+    /// Hash of the cluster's newest CA certificate. The one-time codes of new users contain it.
     pub authority: CaHash,
 }
 

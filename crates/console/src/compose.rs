@@ -1,4 +1,17 @@
-//! From the text of the editor to a plan, and to the change of a stack.
+//! Handles the requests of the Compose editor: from its text to a plan, and to the change of a stack.
+//!
+//! * `check` parses the text while the user types, and shows errors and warnings ("findings").
+//! * `plan` also decrypts secrets and pins images, and shows what would change.
+//! * `apply` does the same again, and applies the result only if it is what the user has seen in the plan.
+//!
+//! The server keeps no state between these requests. The form carries what is needed:
+//!
+//! ```text
+//! stack, path   the edited file of a stored project; `path` is empty for a pasted text
+//! shown         hash of the file and variables when the editor was opened
+//! fingerprint   hash of the spec for which the plan was made
+//! version       version of the stack for which the plan was made
+//! ```
 
 mod draft;
 mod images;
@@ -32,7 +45,8 @@ use process::{load_checked, parse_edit};
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let project =
         if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
-    Ok(Reply::Show(render_findings(&parse(visitor, &Edit { form: form.encode(), project }).await?.findings)))
+    let draft = parse(visitor, &Edit { form: form.encode(), project }).await?;
+    Ok(Reply::Show(render_findings(&draft.findings)))
 }
 
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
@@ -47,12 +61,8 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
         return Ok(Reply::Show(render_errors(&draft.findings)));
     }
     let changed = if hash_spec(&draft.spec) == form.get("fingerprint") {
-        match visitor
-            .client()
-            .apply_stack(draft.spec.clone(), parse_number(form, "version")?)
-            .await
-            .map_err(Status::from)
-        {
+        let applied = visitor.client().apply_stack(draft.spec.clone(), parse_number(form, "version")?).await;
+        match applied.map_err(Status::from) {
             Ok(()) => return Ok(Reply::Open(link("stack", "name", &draft.spec.name))),
             Err(status) if status.code() == Code::Aborted => "The stack",
             Err(status) => return Err(status),
@@ -66,7 +76,8 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     Ok(Reply::Show(html! { (show_plan(visitor, draft).await?) (notice) }))
 }
 
-/// Parsing is work for the controller that the API does not see, so only users who could deploy may cause it.
+/// Parses an edit. This costs the controller time without any call that the API could authorize, so the
+/// permission to deploy is checked here.
 async fn parse(visitor: &Visitor, edit: &Edit) -> Result<Draft> {
     visitor.require(Action::Deploy)?;
     parse_edit(edit).await

@@ -1,5 +1,8 @@
-//! Graphs of what nodes, services and routes have used. A page is loaded again after each change, and a
-//! history comes from many nodes, so it is read in the background and kept for some seconds.
+//! Graphs of the resources that nodes and services have used, and of the requests of routes.
+//!
+//! A page is rendered again after each change in the cluster, but reading a history is slow, because it comes
+//! from many nodes. So histories are read in the background and cached. A page waits briefly for the first
+//! read. Later it gets the cached history at once, while a refresh may be running.
 
 mod chart;
 
@@ -49,7 +52,7 @@ static CACHE: Mutex<Vec<CachedGraphs>> = Mutex::new(Vec::new());
 pub(crate) enum Subject<'a> {
     Node(&'a str),
     Service(&'a str),
-    /// The graphs of a route have the marks of its service.
+    /// The graphs of a route also mark the deployments and restarts of its service.
     Route {
         name: &'a str,
         service: &'a str,
@@ -67,14 +70,16 @@ pub(crate) struct Limits {
 /// Result of a read; `None` until the nodes have answered.
 type Answer = Option<Arc<Result<UsageHistory>>>;
 
-/// All that the graphs depend on, besides the time.
+/// Key of the cache: all that a history depends on, besides the current time.
 #[derive(Clone, PartialEq)]
 struct Selection {
     rights: Rights,
     kind: Kind,
     /// `None` for a summary of all objects.
     name: Option<String>,
+    /// Service whose deployments and restarts are marked in the graphs of a route.
     marked_service: Option<String>,
+    /// Length of the shown period.
     millis: u64,
 }
 

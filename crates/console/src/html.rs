@@ -1,4 +1,5 @@
-//! Parts that several pages have. All HTML comes from `maud`, which escapes every text.
+//! HTML fragments that several pages share. All HTML comes from `maud`, which escapes every text. "The
+//! script" is `assets/console.js`, which runs in the browser.
 
 pub(crate) mod addresses;
 pub(crate) mod buttons;
@@ -82,7 +83,10 @@ pub(crate) fn render_loader(action: &str, name: &str, version: &str) -> Markup {
 
 /// Renders the result of an action.
 pub(crate) fn render_notice(result: Result<&str, &str>) -> Markup {
-    let (tone, text) = result.map_or_else(|text| (Tone::Bad, text), |text| (Tone::Good, text));
+    let (tone, text) = match result {
+        Ok(text) => (Tone::Good, text),
+        Err(text) => (Tone::Bad, text),
+    };
     html! { div #notice role="status" { p class=(tone.name()) { span { (text) } button type="button" data-dismiss { "Close" } } } }
 }
 

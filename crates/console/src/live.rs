@@ -79,9 +79,10 @@ pub(crate) fn accept(
     });
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let fixed = [(header::UPGRADE, "websocket"), (header::CONNECTION, "upgrade")]
-        .map(|(name, value)| (name, HeaderValue::from_static(value)));
-    response.headers_mut().extend(fixed.into_iter().chain([(header::SEC_WEBSOCKET_ACCEPT, key)]));
+    let headers = response.headers_mut();
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, key);
     Ok(response)
 }
 

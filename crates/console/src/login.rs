@@ -15,8 +15,8 @@ use crate::{
 /// Files of the page, which everybody may read.
 const PUBLIC_ASSETS: [&str; 3] = ["console.css", "icon.svg", "login.js"];
 
-/// Returns a file of the page. Without its version, a file needs a login: by that, open pages notice that
-/// theirs has ended.
+/// Returns a file of the login page, if the request has a version as its query. Without a query, the file
+/// needs a login. Open pages make such a request to find out whether their session has ended.
 #[must_use]
 pub fn serve_asset(uri: &Uri) -> Option<Response<Body>> {
     let name =
@@ -76,10 +76,10 @@ pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) ->
 pub fn confirm_logout(result: Result<(), &Status>) -> Response<Body> {
     let reply = result.map(|()| crate::actions::Reply::Open("login".to_owned()));
     let mut response = respond_to_action(reply.map_err(Status::clone));
-    // The editor keeps its text in the browser.
-    response.headers_mut().extend(result.ok().map(|()| {
-        (header::HeaderName::from_static("clear-site-data"), HeaderValue::from_static("\"storage\""))
-    }));
+    if result.is_ok() {
+        // The editor keeps its text in the browser's storage, which must not outlive the session.
+        response.headers_mut().insert("clear-site-data", HeaderValue::from_static("\"storage\""));
+    }
     response
 }
 

@@ -49,11 +49,12 @@ pub(crate) struct View {
 /// Expected result of loading a page again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum RetryHint {
+    /// The page may have changed, so it is loaded again as usual.
     #[default]
     Changes,
     /// This controller knows no leader, but another controller may.
     OtherController,
-    /// Only another refusal, which would be an entry of the audit log.
+    /// Access is denied. Another attempt would only add an entry to the audit log.
     Nothing,
 }
 

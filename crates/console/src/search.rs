@@ -75,7 +75,9 @@ pub(crate) async fn search(visitor: &Visitor, text: &str) -> Result<Markup> {
 
 async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
     let mut requests: Vec<GetRequest> = KINDS.into_iter().map(list_request).collect();
-    requests.extend(visitor.rights.is_admin().then(|| list_request(Kind::Account)));
+    if visitor.rights.is_admin() {
+        requests.push(list_request(Kind::Account));
+    }
     // There can be a million tasks, so only a whole name or id finds one.
     if text.parse::<TaskId>().is_ok() || text.split_once('/').is_some_and(|(_, rest)| rest.contains('.')) {
         requests.push(GetRequest { names: vec![text.to_owned()], ..list_request(Kind::Task) });
@@ -87,36 +89,42 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
     );
     // The services show whether the cluster answers. Other requests also fail for an unknown task, or for a
     // kind that the leader does not have yet.
-    Ok(others.into_iter().flatten().flatten().chain(services?).collect())
+    let others = others.into_iter().filter_map(Result::ok).flatten();
+    Ok(others.chain(services?).collect())
 }
 
 fn describe(found: Object) -> Option<Entry> {
     let name = found.name();
     let own_page = |page| link(page, "name", &name);
     let list = |page| link(page, "filter", &name);
-    let (kind, detail, address) = match found.object? {
-        object::Object::Stack(_) => ("stack".to_owned(), String::new(), own_page("stack")),
-        object::Object::Service(service) => {
-            ("service".to_owned(), strip_digest(&service_image(&service)).to_owned(), own_page("service"))
-        }
-        object::Object::Task(task) => ("task".to_owned(), task.id, link("service", "name", &task.service)),
-        object::Object::Node(node) => {
-            ("node".to_owned(), node.description.unwrap_or_default().address, own_page("node"))
-        }
-        object::Object::Route(route) => ("route".to_owned(), route.urls.join(" "), own_page("route")),
-        object::Object::Source(source) => {
-            ("source".to_owned(), source.settings.unwrap_or_default().url, own_page("source"))
-        }
-        object::Object::Volume(_) => ("volume".to_owned(), String::new(), own_page("volume")),
-        object::Object::File(file) => (file.kind, String::new(), list("secrets")),
-        object::Object::Network(network) => ("network".to_owned(), network.subnet, list("networks")),
-        object::Object::Certificate(certificate) => {
-            ("certificate".to_owned(), certificate.hosts.join(" "), list("routes"))
-        }
-        object::Object::Account(_) => ("user".to_owned(), String::new(), list("users")),
-        _ => return None,
+    let entry = |kind: &str, detail: String, address: String| Entry {
+        kind: kind.to_owned(),
+        name: name.clone(),
+        detail,
+        address,
     };
-    Some(Entry { kind, name, detail, address })
+    Some(match found.object? {
+        object::Object::Stack(_) => entry("stack", String::new(), own_page("stack")),
+        object::Object::Service(service) => {
+            entry("service", strip_digest(&service_image(&service)).to_owned(), own_page("service"))
+        }
+        object::Object::Task(task) => entry("task", task.id, link("service", "name", &task.service)),
+        object::Object::Node(node) => {
+            entry("node", node.description.unwrap_or_default().address, own_page("node"))
+        }
+        object::Object::Route(route) => entry("route", route.urls.join(" "), own_page("route")),
+        object::Object::Source(source) => {
+            entry("source", source.settings.unwrap_or_default().url, own_page("source"))
+        }
+        object::Object::Volume(_) => entry("volume", String::new(), own_page("volume")),
+        object::Object::File(file) => entry(&file.kind, String::new(), list("secrets")),
+        object::Object::Network(network) => entry("network", network.subnet, list("networks")),
+        object::Object::Certificate(certificate) => {
+            entry("certificate", certificate.hosts.join(" "), list("routes"))
+        }
+        object::Object::Account(_) => entry("user", String::new(), list("users")),
+        _ => return None,
+    })
 }
 
 /// Returns the entries that match, those with the most similar names first.

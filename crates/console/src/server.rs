@@ -65,8 +65,8 @@ pub fn refuse_request(status: &Status) -> Response<Body> {
     create_page(choose_status(status), layout::render_page(None, &View::from_error(status)))
 }
 
-/// Browsers send their cookies and certificates with the requests of other sites, too. But they name that
-/// site in each POST and WebSocket.
+/// Protects against cross-site request forgery. Browsers send their cookies and certificates with the
+/// requests of other sites, too, but they name that site in the `Origin` of each POST and WebSocket.
 fn is_from_own_page(headers: &HeaderMap) -> bool {
     let read = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let origin = read(header::ORIGIN).and_then(|origin| origin.split_once("://")).map(|(_, host)| host);

@@ -21,12 +21,16 @@ impl Switch {
     /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule or
     /// parameters is left alone, because a change would run it again.
     pub(crate) fn change_spec(self, service: &Service) -> Option<ServiceSpec> {
-        let mut spec = service.spec.clone().filter(|_| !service.removing && service.stack != RUN_STACK)?;
-        let former = spec.labels.remove(STOPPED_LABEL);
-        // A request must not wake a service that was asleep when its stack was stopped.
+        if service.removing || service.stack == RUN_STACK {
+            return None;
+        }
+        let mut spec = service.spec.clone()?;
+        let former_setting = spec.labels.remove(STOPPED_LABEL);
+        // An autoscaled service is stopped even if it has no replicas now, or a request could wake it.
         let is_scaling = spec.scale.is_some_and(|policy| !policy.suspended);
         let has_queue = !spec.parameters.is_empty();
-        let mark = match (self, &mut spec.schedule, &mut spec.mode) {
+        // Each arm changes the spec, and returns the new value of the label.
+        let label = match (self, &mut spec.schedule, &mut spec.mode) {
             (Switch::Stop, Some(schedule), _) if !schedule.suspended => {
                 schedule.suspended = true;
                 Some(SCHEDULE.to_owned())
@@ -34,25 +38,27 @@ impl Switch {
             (Switch::Stop, None, Some(Mode::Replicated(mode))) if mode.replicas > 0 || is_scaling => {
                 Some(std::mem::take(&mut mode.replicas).to_string())
             }
-            (Switch::Start, Some(schedule), _) if schedule.suspended && former.is_some() => {
+            (Switch::Start, Some(schedule), _) if schedule.suspended && former_setting.is_some() => {
                 schedule.suspended = false;
                 None
             }
             (Switch::Start, None, Some(Mode::Replicated(mode))) if mode.replicas == 0 => {
-                mode.replicas = former?.parse().ok()?;
+                mode.replicas = former_setting?.parse().ok()?;
                 None
             }
             (Switch::Stop, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions > 0 => {
                 Some(std::mem::take(&mut mode.completions).to_string())
             }
             (Switch::Start, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions == 0 => {
-                mode.completions = former?.parse().ok()?;
+                mode.completions = former_setting?.parse().ok()?;
                 None
             }
             _ => return None,
         };
-        spec.scale.iter_mut().for_each(|policy| policy.suspended = self == Switch::Stop);
-        spec.labels.extend(mark.map(|mark| (STOPPED_LABEL.to_owned(), mark)));
+        if let Some(policy) = &mut spec.scale {
+            policy.suspended = self == Switch::Stop;
+        }
+        spec.labels.extend(label.map(|label| (STOPPED_LABEL.to_owned(), label)));
         Some(spec)
     }
 

@@ -1,5 +1,14 @@
 //! Decides whether a service has reached its desired state, is still changing, or has failed. Commands that
 //! change services wait for this.
+//!
+//! `service_status` checks, in this order:
+//!
+//! 1. No node can ever run the service: failed.
+//! 2. The state of its rollout, if that decides the outcome.
+//! 3. A slot has used up its restart attempts: failed.
+//! 4. Enough tasks have reached their desired state, and no old task remains: done.
+//! 5. A slot keeps failing: failed. The cluster may retry for ever, so the client gives up by itself.
+//! 6. Otherwise the service is pending.
 
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
@@ -55,7 +64,8 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         // Controllers of version 0.1.0 do not count completed tasks of services in `finished`.
         count_reached(service).max(service.up_to_date + count_completed(service, tasks))
     };
-    // The plan has named the tasks that make room for more important ones of their stack.
+    // Do not wait for tasks that more important tasks of their stack have preempted. The plan has announced
+    // that.
     let reached = reached.saturating_add(service.preempted);
     let has_surplus = !service.is_job() && service.running > service.desired;
     // Without a suitable node, a global service has no desired tasks. This does not mean that it is done.
@@ -70,9 +80,11 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     {
         return ServiceStatus::Failed(reason);
     }
-    ServiceStatus::Pending(match unplaced_reason(service) {
+    if !service.waiting.is_empty() {
         // While a service waits for a dependency, `unplaced` has that reason too, but it is not about nodes.
-        _ if !service.waiting.is_empty() => service.waiting.clone(),
+        return ServiceStatus::Pending(service.waiting.clone());
+    }
+    ServiceStatus::Pending(match unplaced_reason(service) {
         Some(reason) => explain_unplaced(service, reason),
         None if reached >= service.desired && stopping == 1 => "1 task is stopping".to_owned(),
         None if reached >= service.desired && stopping > 0 => format!("{stopping} tasks are stopping"),
@@ -84,8 +96,11 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
 /// the run with the number `last_run`. They wait for no run of a job with parameters, because others start
 /// such runs at any time.
 pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
-    let run = job.runs.iter().find(|run| run.due == 0 && run.number > last_run);
-    let Some(run) = run.filter(|_| job.parameters().is_empty()) else {
+    if !job.parameters().is_empty() {
+        return ServiceStatus::Done;
+    }
+    // A run that a user has started has no due time.
+    let Some(run) = job.runs.iter().find(|run| run.due == 0 && run.number > last_run) else {
         return ServiceStatus::Done;
     };
     match run.state() {
@@ -118,9 +133,11 @@ fn is_global(service: &Service) -> bool {
 /// updates, which the cluster monitors itself.
 pub fn monitor_time(service: &Service) -> Option<Duration> {
     let is_monitored = service.rollout.is_some() && !continues_on_failure(service);
-    let update = service.spec.as_ref().and_then(|spec| spec.update.as_ref());
-    let time = update.map(|update| Duration::from_millis(update.monitor)).filter(|time| !time.is_zero());
-    time.filter(|_| !is_monitored && !service.is_job())
+    if is_monitored || service.is_job() {
+        return None;
+    }
+    let update = service.spec.as_ref()?.update.as_ref()?;
+    (update.monitor > 0).then(|| Duration::from_millis(update.monitor))
 }
 
 /// Returns the reason why the cluster starts no further task, if a slot has no restart attempts left.
@@ -158,7 +175,10 @@ fn unplaced_reason(service: &Service) -> Option<&String> {
 fn explain_no_matching_node(service: &Service) -> Option<String> {
     // Controllers of version 0.1.0 do not send `unplaceable`.
     let is_empty = is_global(service) && service.desired == 0 && service.running == 0;
-    let reason = unplaced_reason(service).filter(|_| service.unplaceable || is_empty)?;
+    if !service.unplaceable && !is_empty {
+        return None;
+    }
+    let reason = unplaced_reason(service)?;
     Some(format!("no node matches: {reason}"))
 }
 
@@ -261,10 +281,10 @@ fn explain_repeated_failures(
             && condition == Some(RestartCondition::Any)
             && !service.is_job();
         if matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected)) || ends_early {
-            let entry = failures.entry(slot(task)).or_insert((0, task));
-            entry.0 += 1;
-            if task.since >= entry.1.since {
-                entry.1 = task;
+            let (count, latest) = failures.entry(slot(task)).or_insert((0, task));
+            *count += 1;
+            if task.since >= latest.since {
+                *latest = task;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Changes targets of messages, and silences.
+//! Adds, tests and removes the targets (channels) of notifications, and silences problems.
 
 use tonic::Status;
 use wharf_client::request_id;

@@ -15,7 +15,7 @@ use crate::{
 pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Result<Reply> {
     let name = form.get("name").trim();
     let stack = form.get("stack").trim();
-    // Some browsers send the lines of a text area as Windows ends them.
+    // Some browsers end the lines of a text area with CRLF.
     let value = form.get("value").replace("\r\n", "\n");
     if value.is_empty() {
         return Err(Status::invalid_argument("value: is empty"));

@@ -27,14 +27,19 @@ pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Res
     let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..list_request(Kind::Service) };
     let services: Vec<Service> = visitor.get(scope.clone()).await?;
     if stack.undeclared {
+        // The stack consists of standalone containers of `docker compose`. Stop or start each container.
         let tasks: Vec<Task> =
             visitor.get(GetRequest { kind: Kind::Task.into(), all: true, ..scope }).await?;
         let is_chosen = |task: &&Task| {
             services.iter().any(|service| service.id == task.service_id && is_lasting_container(service))
         };
-        let results = tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch));
-        join_all(results.collect::<Vec<_>>()).await.into_iter().collect::<Result<()>>()?;
+        let calls: Vec<_> =
+            tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch)).collect();
+        for result in join_all(calls).await {
+            result?;
+        }
     } else {
+        // The stack has a Compose file. Change the specs of its services.
         let changed = services.iter().filter_map(|service| {
             Some((service.name.split_once('/')?.1.to_owned(), switch.change_spec(service)?))
         });

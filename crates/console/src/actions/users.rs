@@ -1,4 +1,5 @@
-//! Adds and removes users. As with `wharf user add`, the cluster stores only the hash of a new user's code.
+//! Adds and removes users. A new user gets a one-time code for `wharf auth login`. As with `wharf user add`,
+//! the cluster stores only the hash of that code.
 
 use std::time::Duration;
 

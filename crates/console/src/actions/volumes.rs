@@ -1,4 +1,7 @@
 //! Backs up, restores and deletes volumes.
+//!
+//! The leader runs each backup, snapshot or restore as a job, and streams its progress. It cancels the job if
+//! the stream is dropped, so a background task reads the stream to its end, even if the browser leaves.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::{
 };
 
 /// Longest wait for the end of a job. After it, the page shows the job's progress.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a list. Another program can lock a repository for much longer.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -36,7 +39,7 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
         "snapshot" => {
             (What::CreateSnapshot(jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()), "snapshot")
         }
-        // Each id begins with an empty text.
+        // The remaining jobs select by a prefix of an id, and an empty prefix would match every id.
         _ if id.is_empty() => return Err(Status::invalid_argument("id: is missing; load the page again")),
         "restore-backup" => (What::RestoreBackup(id), "restore"),
         "restore-snapshot" => (What::RestoreSnapshot(id), "restore"),
@@ -48,16 +51,19 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     let progress = visitor.api().run_volume_job(request).await?.into_inner();
     let (omissions, mut omitted) = mpsc::unbounded_channel();
     // The leader cancels a job whose client leaves. This task stays when the browser does not.
-    let text = match timeout(PATIENCE, tokio::spawn(wait_for_end(progress, Some(omissions)))).await {
-        Ok(Ok(result)) => result.map(|_| format!("The {noun} of {name} is complete."))?,
+    let text = match timeout(REPLY_TIMEOUT, tokio::spawn(wait_for_end(progress, Some(omissions)))).await {
+        Ok(Ok(result)) => {
+            result?;
+            format!("The {noun} of {name} is complete.")
+        }
         _ => format!("The {noun} of {name} has begun. It goes on if you leave this page."),
     };
     let omission = omitted.try_recv().map(|note| format!(" It is {note}.")).unwrap_or_default();
     Ok(Reply::done(&(text + &omission)))
 }
 
-/// Returns the snapshots or backups that a job has named. `omissions` gets the note about the volumes that it
-/// leaves out.
+/// Reads the progress of a job until it is complete, and returns the snapshots or backups that it has listed.
+/// If the job skips volumes, the note about them is sent to `omissions`.
 async fn wait_for_end(
     mut progress: Streaming<VolumeJobProgress>,
     omissions: Option<mpsc::UnboundedSender<String>>,
@@ -67,8 +73,9 @@ async fn wait_for_end(
         if message.complete {
             return Ok(copies);
         }
-        if let Some(sender) =
-            omissions.as_ref().filter(|_| !message.volumes.is_empty() && !message.note.is_empty())
+        if let Some(sender) = &omissions
+            && !message.volumes.is_empty()
+            && !message.note.is_empty()
         {
             // The page may have got its reply already.
             let _ = sender.send(message.note);

@@ -1,4 +1,5 @@
-//! Input and result of parsing the text of the editor. They are messages, because another process does that.
+//! Input and result of parsing the text of the editor. They are Protobuf messages, because the parser runs in
+//! a child process.
 
 use prost::Message;
 use wharf_compose::{Diagnostic, Severity};
@@ -15,7 +16,7 @@ pub(super) struct Edit {
     pub(super) project: Option<Project>,
 }
 
-/// Stack of a text. It can only be used if no finding is an error.
+/// Stack that an [`Edit`] describes. It can only be used if no finding is an error.
 #[derive(Message)]
 pub(super) struct Draft {
     #[prost(message, required, tag = "1")]

@@ -1,5 +1,10 @@
-//! Parses the text of the editor. Other files come only from the stored project. It never reads a file or a
-//! variable of the controller.
+//! Parses the text of the editor into a stack. It never reads a file or an environment variable of the
+//! controller. There are two cases:
+//!
+//! * The user edits one file of a stored project. The text replaces that file in a copy of the project, which
+//!   provides all other files.
+//! * The user has pasted a text without a project. It is first checked alone, to find the stack's name and to
+//!   reject references to other files. It then becomes the only Compose file of a new project.
 
 use std::{io, path::Path};
 
@@ -19,8 +24,8 @@ use crate::route::Fields;
 
 /// Name of the text in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
-/// Directory in which a text without a project pretends to be while it is checked. It is so deep that paths
-/// with `..` stay below [`ROOT`].
+/// Virtual directory of a text without a project while it is checked. Relative paths are recognized by
+/// resolving to a path below [`ROOT`], and the directory is so deep that this also holds for paths with `..`.
 const DIRECTORY: &str = "/wharf-console/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/unnamed-stack-of-the-console";
 const ROOT: &str = "/wharf-console";
 
@@ -56,18 +61,24 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
             form.get("stack").to_owned(),
             StoredProject::try_from(project).map_err(|error| fail(error.message))?,
         ),
-        None => check_single_text(&form).map(|name| (name.clone(), StoredProject::new(&name)))?,
+        None => {
+            let name = check_single_text(&form)?;
+            let project = StoredProject::new(&name);
+            (name, project)
+        }
     };
     let path = match project.read_file(form.get("path")) {
         Ok(_) => form.get("path").to_owned(),
         Err(_) => project.compose_files().first().cloned().unwrap_or_default(),
     };
     let variables_file = find_variables_file(&project, &name);
-    let variables = form.list("variables").next().map(|text| (&variables_file, text));
-    for (path, text) in variables.into_iter().chain([(&path, form.get("file"))]) {
-        write_text(&mut project, path, text)
-            .map_err(|error| fail(format!("cannot change {path}: {error}")))?;
+    let mut write = |path: &str, text: &str| {
+        write_text(&mut project, path, text).map_err(|error| fail(format!("cannot change {path}: {error}")))
+    };
+    if let Some(text) = form.list("variables").next() {
+        write(&variables_file, text)?;
     }
+    write(&path, form.get("file"))?;
     let mut input = project.input(&name);
     for (variable, value) in form.list("variable").zip(form.list("value")) {
         // A browser changes the ends of lines also in a value that nobody has touched.
@@ -75,22 +86,20 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
             input.environment.insert(variable.to_owned(), normalize(value));
         }
     }
-    let convert = |diagnostics: Vec<Diagnostic>| {
-        let convert = |found: Diagnostic| {
-            let absolute = input.working_dir.join(&found.file);
-            let file = absolute.strip_prefix(project.root()).unwrap_or(&absolute).to_string_lossy();
-            let shown: &str = if *file == *variables_file { "variables" } else { &file };
-            Finding::from_diagnostic(found, (*file != *path).then_some(shown))
-        };
-        diagnostics.into_iter().map(convert).collect::<Vec<_>>()
+    // A diagnostic about another file than the edited one has to name that file.
+    let to_finding = |found: Diagnostic| {
+        let absolute = input.working_dir.join(&found.file);
+        let file = absolute.strip_prefix(project.root()).unwrap_or(&absolute).to_string_lossy();
+        let shown: &str = if *file == *variables_file { "variables" } else { &file };
+        Finding::from_diagnostic(found, (*file != *path).then_some(shown))
     };
     let loaded = project.loader().load_stack(&input);
     match loaded {
         Ok(mut stack) => {
-            let warnings = convert(std::mem::take(&mut stack.warnings));
+            let warnings = std::mem::take(&mut stack.warnings).into_iter().map(to_finding).collect();
             Ok((stack, warnings))
         }
-        Err(ApplyError::InvalidFile(errors)) => Err(convert(errors.0)),
+        Err(ApplyError::InvalidFile(errors)) => Err(errors.0.into_iter().map(to_finding).collect()),
         Err(error) => Err(fail(error.to_string())),
     }
 }

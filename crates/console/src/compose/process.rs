@@ -32,7 +32,7 @@ const MAX_DRAFT_BYTES: u64 = (8 + 24) << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One parser runs at a time.
-static TURN: Semaphore = Semaphore::const_new(1);
+static PARSER_SLOT: Semaphore = Semaphore::const_new(1);
 
 /// Reads the editor's form and its project from standard input, and writes its stack to standard output.
 ///
@@ -52,7 +52,7 @@ pub fn run_parser() -> io::Result<()> {
 }
 
 pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
-    let _turn = TURN.acquire().await;
+    let _permit = PARSER_SLOT.acquire().await;
     let parsed = timeout(TIMEOUT, start_parser(edit)).await.unwrap_or(Ok(None));
     let parsed = parsed.map_err(|error| {
         Status::internal(format!("cannot run the parser of Compose files: {error}; use: wharf apply"))
@@ -65,9 +65,9 @@ pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
 /// Loads a stack within this process, because its decryption needs more than a draft has. Call it only after
 /// [`parse_edit`] has shown that the stack stays within the limits.
 pub(super) async fn load_checked(edit: Edit) -> Result<Stack> {
-    let turn = TURN.acquire().await;
+    let permit = PARSER_SLOT.acquire().await;
     let loaded = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         load_stack(edit).ok()
     });
     let loaded = loaded.await.ok().flatten();
@@ -95,5 +95,5 @@ async fn start_parser(edit: &Edit) -> io::Result<Option<Draft>> {
     let mut encoded = Vec::new();
     output.take(MAX_DRAFT_BYTES).read_to_end(&mut encoded).await?;
     let is_complete = parser.wait().await?.success() && (encoded.len() as u64) < MAX_DRAFT_BYTES;
-    Ok(Draft::decode(encoded.as_slice()).ok().filter(|_| is_complete))
+    Ok(if is_complete { Draft::decode(encoded.as_slice()).ok() } else { None })
 }

@@ -9,7 +9,7 @@ use wharf_compose::encoding;
 /// Largest size of a text in bytes.
 pub(crate) const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// Returns a text with the ends of lines that a browser gives it.
+/// Converts all line endings to LF, as a browser does in a text area.
 pub(super) fn normalize(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
@@ -20,17 +20,17 @@ pub(crate) fn read_text(project: &StoredProject, path: &str) -> Option<String> {
     encoding::decode(content).ok().filter(|text| !text.contains('\0'))
 }
 
-/// Changes a file, and keeps its ends of lines. One with the same text keeps all its bytes, so no service
-/// that mounts it is replaced. An empty text creates no file.
+/// Changes a file, and keeps its style of line endings. If the text is unchanged, the file keeps all its
+/// bytes, so that no service that mounts it is replaced. An empty text creates no file.
 pub(super) fn write_text(project: &mut StoredProject, path: &str, text: &str) -> io::Result<()> {
-    let known = read_text(project, path).unwrap_or_default();
+    let old_text = read_text(project, path).unwrap_or_default();
     let text = normalize(text);
-    if normalize(&known) == text {
+    if normalize(&old_text) == text {
         return Ok(());
     }
-    let has_returns =
+    let has_crlf =
         project.read_file(path).is_ok_and(|content| content.windows(2).any(|pair| pair == b"\r\n"));
-    project.write_file(path, if has_returns { text.replace('\n', "\r\n") } else { text }.as_bytes())
+    project.write_file(path, if has_crlf { text.replace('\n', "\r\n") } else { text }.as_bytes())
 }
 
 /// Returns the path of the file whose variables have precedence. It need not exist.
@@ -40,8 +40,8 @@ pub(crate) fn find_variables_file(project: &StoredProject, stack: &str) -> Strin
     path.unwrap_or_else(|| Path::new(project.directory()).join(".env")).to_string_lossy().into_owned()
 }
 
-/// Returns a hash of all that the editor shows of a project with this file. It tells if somebody else has
-/// changed that.
+/// Returns a hash of what the editor shows: this file and the project's variables. A later comparison detects
+/// that somebody else has changed them.
 pub(crate) fn hash_shown(project: &StoredProject, stack: &str, path: &str) -> String {
     let files = [path, &find_variables_file(project, stack)].map(|path| read_text(project, path));
     hex::encode(digest(&SHA256, format!("{files:?} {:?}", project.variables()).as_bytes()))

@@ -18,21 +18,29 @@ pub(crate) const MAX_CHECKED_BYTES: u64 = 2 << 20;
 const MAX_AGE: Duration = Duration::from_secs(300);
 const MAX_PROJECTS: usize = 8;
 
-/// Oldest first.
-static RECENT: Mutex<Vec<(Reader, Instant, Project)>> = Mutex::new(Vec::new());
+/// Cached projects, oldest first.
+static RECENT: Mutex<Vec<CacheEntry>> = Mutex::new(Vec::new());
 
-/// Visitor whom the API has given a project, and the editor's page.
+struct CacheEntry {
+    key: CacheKey,
+    read_at: Instant,
+    project: Project,
+}
+
+/// Identifies one open editor. It includes the visitor's permissions, so that a project is only returned to
+/// the visitor whom the API has allowed to read it.
 #[derive(PartialEq)]
-struct Reader {
+struct CacheKey {
     name: String,
     rights: Rights,
     stack: String,
+    /// Time at which the page was opened. A new page therefore reads the project again.
     page: String,
 }
 
 /// Returns the project of the editor's form, as it was a few minutes ago at most.
 pub(super) async fn read_project(visitor: &Visitor, form: &Fields) -> Result<Option<Project>> {
-    let reader = Reader {
+    let key = CacheKey {
         name: visitor.name.clone(),
         rights: visitor.rights.clone(),
         stack: form.get("stack").to_owned(),
@@ -40,12 +48,12 @@ pub(super) async fn read_project(visitor: &Visitor, form: &Fields) -> Result<Opt
     };
     {
         let mut recent = RECENT.lock();
-        recent.retain(|(_, read, _)| read.elapsed() < MAX_AGE);
-        if let Some((.., project)) = recent.iter().find(|(known, ..)| *known == reader) {
-            return Ok(Some(project.clone()));
+        recent.retain(|entry| entry.read_at.elapsed() < MAX_AGE);
+        if let Some(entry) = recent.iter().find(|entry| entry.key == key) {
+            return Ok(Some(entry.project.clone()));
         }
     }
-    let Some(stored) = visitor.client().read_project(&reader.stack).await? else { return Ok(None) };
+    let Some(stored) = visitor.client().read_project(&key.stack).await? else { return Ok(None) };
     let is_small = stored.files().map(|(_, size)| size).sum::<u64>() <= MAX_CHECKED_BYTES;
     let project: Project = stored.into();
     if is_small {
@@ -53,7 +61,7 @@ pub(super) async fn read_project(visitor: &Visitor, form: &Fields) -> Result<Opt
         if recent.len() == MAX_PROJECTS {
             recent.remove(0);
         }
-        recent.push((reader, Instant::now(), project.clone()));
+        recent.push(CacheEntry { key, read_at: Instant::now(), project: project.clone() });
     }
     Ok(Some(project))
 }

@@ -1,5 +1,8 @@
-//! Draws a history. The SVG has only lines, and stretches to any width. All texts are HTML around it, so they
-//! keep their size on a phone, and they state what the lines show.
+//! Draws the graphs of a usage history.
+//!
+//! A history divides its period into *steps* of equal length, with at most one point for each step. Its
+//! *marks* are deployments and restarts. Each graph is an SVG of 1000 by 100 units that has only lines, and
+//! stretches to any width. All texts are HTML around it, so they keep their size on a phone.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -173,7 +176,9 @@ fn list_points(kind: Kind, history: &UsageHistory) -> Vec<UsagePoint> {
     }
     // A route without requests has no points, but that is a measurement, too. Before its first request, it
     // may not have existed.
-    if let Some(first) = points.keys().next().copied().filter(|_| kind == Kind::Route) {
+    if kind == Kind::Route
+        && let Some(&first) = points.keys().next()
+    {
         for at in (first..history.until).step_by(history.step.max(1) as usize) {
             points.entry(at).or_insert(UsagePoint { at, ..UsagePoint::default() });
         }
@@ -253,15 +258,17 @@ fn compute_y(value: f64, top: f64) -> f64 {
     HEIGHT * (1.0 - value / top)
 }
 
-/// Returns a path with a level for each value. A step without a value is a gap.
+/// Returns an SVG path with a horizontal segment for each value. A step without a value is a gap.
 fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
     let mut path = String::new();
     let mut last_end = None;
     for (at, value) in values {
         let end = at + history.step;
         let y = compute_y(*value, top);
+        let continues_line = last_end == Some(*at);
+        last_end = Some(end);
         // Writing to a string cannot fail.
-        let _ = if last_end.replace(end) == Some(*at) {
+        let _ = if continues_line {
             write!(path, "V{y:.0}H{}", compute_x(history, end))
         } else {
             write!(path, "M{} {y:.0}H{}", compute_x(history, *at), compute_x(history, end))
@@ -281,8 +288,10 @@ fn draw_area(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String 
 /// Renders what a line shows: its sum or mean, and its highest value.
 fn render_numbers(unit: Unit, values: &[(u64, f64)]) -> Markup {
     let sum: f64 = values.iter().map(|(_, value)| value).sum();
+    let peak = values.iter().max_by(|(_, first), (_, second)| first.total_cmp(second));
+    let peak = if sum > 0.0 { peak } else { None };
     html! {
-        @if let Some((at, highest)) = values.iter().max_by(|a, b| a.1.total_cmp(&b.1)).filter(|_| sum > 0.0) {
+        @if let Some((at, highest)) = peak {
             @if unit == Unit::Count { "total " b { (unit.format(sum)) } } @else { "mean " b { (unit.format(sum / values.len() as f64)) } }
             ", highest " b { (unit.format(*highest)) } " on " (render_time(*at, "weekday"))
         } @else { "none" }

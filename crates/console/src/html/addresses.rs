@@ -27,7 +27,7 @@ struct Address {
 /// Objects from which the addresses of services follow.
 pub(crate) struct Addresses<'a> {
     pub(crate) routes: &'a [Route],
-    /// Result of [`load_publishers`].
+    /// Nodes of the cluster, from [`load_publishers`].
     pub(crate) nodes: &'a [Node],
     pub(crate) tasks: &'a [Task],
 }
@@ -46,45 +46,59 @@ impl Addresses<'_> {
     fn list(&self, service: &Service) -> Vec<Address> {
         let routes = self.routes.iter().filter(|route| route.service == service.name && !route.unusable);
         let mut addresses: Vec<Address> = routes.flat_map(list_route_addresses).collect();
-        let find_host = |id: Option<&str>| {
-            let mut ready = self.nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
-            Some(ready.find(|node| id.is_none_or(|id| node.id == id))?.description.as_ref()?.address.as_str())
-        };
-        // Every node has the ports of the mode `ingress`, so one of them is enough.
-        let is_everywhere = |port: &&Port| port.mode == PortMode::Ingress.keyword();
-        for port in list_ports(service).iter().filter(is_everywhere) {
-            addresses.extend(find_host(None).zip(port.published).map(|(host, published)| {
-                describe_port(host, port.host_ip(), (published, port.target), &port.protocol)
-            }));
+        // Every node has the ports of the mode `ingress`, so the address of any node is enough.
+        let ingress_ports =
+            || list_ports(service).iter().filter(|port| port.mode == PortMode::Ingress.keyword());
+        for port in ingress_ports() {
+            if let Some(host) = self.find_node_address(None)
+                && let Some(published) = port.published
+            {
+                addresses.push(describe_port(host, port.host_ip(), (published, port.target), &port.protocol));
+            }
         }
+        // Other ports are only open on the node of each task.
         let is_running =
             |task: &&Task| task.service_id == service.id && task.state() == Some(TaskState::Running);
         for task in self.tasks.iter().filter(is_running).take(MAX_ADDRESSES + 1) {
-            let Some(host) = find_host(Some(&task.node_id)) else { continue };
-            let own = task.ports.iter().filter(|own| {
-                !list_ports(service)
-                    .iter()
-                    .filter(is_everywhere)
-                    .any(|port| port.published == Some(own.published))
-            });
-            addresses.extend(own.map(|port| {
-                describe_port(host, &port.host_ip, (port.published, port.target), &port.protocol)
-            }));
-        }
-        // A redirect to HTTPS has the same text.
-        let mut distinct: Vec<Address> = Vec::new();
-        for address in addresses {
-            match distinct.iter().position(|known| known.text == address.text) {
-                Some(index) if address.url > distinct[index].url => distinct[index] = address,
-                None if distinct.len() <= MAX_ADDRESSES => distinct.push(address),
-                _ => {}
+            let Some(host) = self.find_node_address(Some(&task.node_id)) else { continue };
+            for port in &task.ports {
+                if !ingress_ports().any(|ingress| ingress.published == Some(port.published)) {
+                    addresses.push(describe_port(
+                        host,
+                        &port.host_ip,
+                        (port.published, port.target),
+                        &port.protocol,
+                    ));
+                }
             }
         }
-        distinct
+        remove_duplicates(addresses)
+    }
+
+    /// Returns the address of the ready node with this id, or without an id of the first ready node.
+    fn find_node_address(&self, id: Option<&str>) -> Option<&str> {
+        let mut ready = self.nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
+        let node = ready.find(|node| id.is_none_or(|id| node.id == id))?;
+        Some(&node.description.as_ref()?.address)
     }
 }
 
-/// Returns the nodes, if one of the services has a port. Large clusters have many.
+/// Keeps one address for each text, and at most one more than a page shows. A route and its redirect from
+/// HTTP have the same text. The HTTPS URL wins, because it sorts after the HTTP URL.
+fn remove_duplicates(addresses: Vec<Address>) -> Vec<Address> {
+    let mut distinct: Vec<Address> = Vec::new();
+    for address in addresses {
+        match distinct.iter().position(|known| known.text == address.text) {
+            Some(index) if address.url > distinct[index].url => distinct[index] = address,
+            None if distinct.len() <= MAX_ADDRESSES => distinct.push(address),
+            _ => {}
+        }
+    }
+    distinct
+}
+
+/// Returns all nodes, for the addresses of published ports. If no service publishes a port, skips the
+/// request, which is expensive in a large cluster.
 pub(crate) async fn load_publishers(visitor: &Visitor, services: &[Service]) -> Result<Vec<Node>> {
     if services.iter().all(|service| list_ports(service).is_empty()) {
         Ok(Vec::new())
@@ -120,16 +134,17 @@ fn list_route_addresses(route: &Route) -> Vec<Address> {
 fn find_path(rule: &str) -> &str {
     let starts =
         ["Path(`", "PathPrefix(`"].into_iter().filter_map(|call| Some(rule.find(call)? + call.len()));
-    let path = match rule.contains('(') {
-        true => starts.min().and_then(|start| rule[start..].split('`').next()),
+    let path = if rule.contains('(') {
+        // A rule in Traefik's syntax.
+        starts.min().and_then(|start| rule[start..].split('`').next())
+    } else {
         // The short form is `[http://]HOST[:PORT][/PATH]`.
-        false => {
-            Some(rule.rsplit_once("://").map_or(rule, |(_, rest)| rest).trim_start_matches(|c| c != '/'))
-        }
+        Some(rule.rsplit_once("://").map_or(rule, |(_, rest)| rest).trim_start_matches(|c| c != '/'))
     };
     let path = path.unwrap_or_default();
-    let is_plain = path.starts_with('/') && path != "/" && !path.contains('{') && !rule.contains('!');
-    if is_plain { path } else { "" }
+    let is_below_root = path.starts_with('/') && path != "/";
+    let has_pattern_or_negation = path.contains('{') || rule.contains('!');
+    if is_below_root && !has_pattern_or_negation { path } else { "" }
 }
 
 /// Describes a published port. `bound` is the address to which it is limited; it may be empty.

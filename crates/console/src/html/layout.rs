@@ -10,7 +10,7 @@ use crate::{api::Visitor, assets::link_asset, pages::View};
 /// its icon.
 type Section = (&'static str, &'static str, Action, &'static str);
 
-/// Entries before the lists that the descriptions of kinds have.
+/// Entries before the generic list pages of [`PAGES`].
 const FIRST_SECTIONS: [Section; 8] = [
     ("./", "Overview", Action::Read, "M2 9h3l2-5 3 9 2-4h4"),
     ("stacks", "Stacks", Action::Read, "M9 2l7 3.5L9 9 2 5.5zM2 9l7 3.5L16 9M2 12.5L9 16l7-3.5"),

@@ -95,8 +95,8 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
     table.render_first(200, tasks, |task| {
         let state =
             html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
-        // The owner of a standalone container is in its labels, which a task does not have. The shell names a
-        // refusal.
+        // The permissions of a standalone container depend on its labels, which a task does not have. So the
+        // link is offered to everyone who may run commands somewhere, and the shell's page reports a refusal.
         let may_enter = rights.allows(Action::Exec, &task.stack)
             || (task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok());
         let actions = html! {

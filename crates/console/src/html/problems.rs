@@ -1,5 +1,7 @@
-//! Problems, each with its reason, its remedies and its consequences. Problems of one kind and severity form
-//! a group.
+//! Renders the problems of the cluster, each with its reason, its remedies and its consequences.
+//!
+//! A problem that another problem has caused, such as a service on a lost node, is listed below that root
+//! cause. Root causes of the same kind and severity share one card, as a group.
 
 use maud::{Markup, html};
 use wharf_cluster::access::{Action, Rights};
@@ -25,7 +27,8 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
     let roots = split_consequences(problems);
     let mut groups: Vec<Vec<&Root>> = Vec::new();
     for root in roots.iter().take(MAX_PROBLEMS) {
-        match groups.iter_mut().find(|group| name_group(group[0].0) == name_group(root.0)) {
+        let (problem, _) = root;
+        match groups.iter_mut().find(|group| name_group(group[0].0) == name_group(problem)) {
             Some(group) => group.push(root),
             None => groups.push(vec![root]),
         }
@@ -158,6 +161,7 @@ pub(crate) fn may_silence(rights: &Rights, stack: &str) -> bool {
     if stack.is_empty() { rights.is_admin() } else { rights.allows(Action::Restart, stack) }
 }
 
+/// Renders the last line of a problem: its id, its start, planned work, and its silence.
 fn render_circumstances(problem: &Problem, rights: &Rights) -> Markup {
     html! {
         div .circumstances {

@@ -33,6 +33,7 @@ impl RemedyControl {
 
 pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
+    // Offers a button, or names the role that the visitor lacks for it.
     let restrict = |action, purpose: &str, role: &str, button| {
         if rights.allows(action, stack) {
             RemedyControl::Button(button)

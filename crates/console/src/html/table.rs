@@ -114,8 +114,12 @@ impl Table<'_> {
         for (cell, _) in
             cells.iter().zip(self.columns).filter(|(_, column)| !matches!(column, Column::Actions))
         {
+            // Texts are escaped, so each `<` begins a tag, and each part but the first is `TAG>CONTENT`.
             for (index, part) in cell.0.split('<').enumerate() {
-                let (tag, content) = part.split_once('>').filter(|_| index > 0).unwrap_or(("", part));
+                let (tag, content) = match part.split_once('>') {
+                    Some(pair) if index > 0 => pair,
+                    _ => ("", part),
+                };
                 if !tag.starts_with("time") {
                     text.extend([content, " "]);
                 }

@@ -1,4 +1,5 @@
-//! Colours in lines of logs. Each line begins without a colour, because the lines of several tasks are mixed.
+//! Converts the ANSI colour sequences in a log line to HTML. Each line begins without a colour, because the
+//! lines of several tasks are mixed.
 
 use maud::{Markup, html};
 use wharf_proto::display::remove_escapes;
@@ -25,13 +26,19 @@ impl TextStyle {
                 30..=37 => self.colour = Some(number - 30),
                 90..=97 => self.colour = Some(number - 90 + 8),
                 39 => self.colour = None,
-                // A number of a palette follows 5, and red, green and blue follow 2.
+                // Extended colour of the text (38), the background (48) or the underline (58). Its arguments
+                // are `5;INDEX` or `2;RED;GREEN;BLUE`, and have to be consumed even if the colour is ignored.
                 38 | 48 | 58 => {
                     let colour = match numbers.next() {
                         Some(5) => numbers.next().filter(|colour| *colour < 16),
-                        _ => numbers.nth(2).and(None),
+                        _ => {
+                            numbers.nth(2);
+                            None
+                        }
                     };
-                    self.colour = if number == 38 { colour } else { self.colour };
+                    if number == 38 {
+                        self.colour = colour;
+                    }
                 }
                 _ => {}
             }
@@ -42,8 +49,10 @@ impl TextStyle {
         let text = make_plain(text);
         // Black is the page's background.
         let colour = self.colour.map(|colour| format!("c{}", if colour == 0 { 8 } else { colour }));
-        let classes: Vec<&str> =
-            colour.as_deref().into_iter().chain(self.is_bold.then_some("bold")).collect();
+        let mut classes = Vec::from_iter(colour.as_deref());
+        if self.is_bold {
+            classes.push("bold");
+        }
         html! { @if classes.is_empty() || text.is_empty() { (text) } @else { span class=(classes.join(" ")) { (text) } } }
     }
 }
@@ -57,18 +66,18 @@ pub(super) fn make_plain(text: &str) -> String {
 
 pub(super) fn render_coloured(line: &str) -> Markup {
     let mut parts = Vec::new();
-    let mut pen = TextStyle::default();
+    let mut style = TextStyle::default();
     let mut start = 0;
     for (position, opening) in line.match_indices("\x1b[").take(MAX_CHANGES) {
         let rest = &line[position + opening.len()..];
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
         if after.starts_with('m') {
-            parts.push(pen.render(&line[start..position]));
-            pen.change(&rest[..rest.len() - after.len()]);
+            parts.push(style.render(&line[start..position]));
+            style.change(&rest[..rest.len() - after.len()]);
             start = line.len() - after.len() + 1;
         }
     }
-    html! { @for part in parts { (part) } (pen.render(&line[start..])) }
+    html! { @for part in parts { (part) } (style.render(&line[start..])) }
 }
 
 #[cfg(test)]

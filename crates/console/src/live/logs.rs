@@ -51,7 +51,9 @@ pub(crate) struct LogQuery {
     stack: String,
     /// Text that lines must contain. The case of ASCII letters does not matter.
     search: String,
+    /// Start of the period in milliseconds since the Unix epoch; 0 for no limit.
     since: u64,
+    /// End of the period, in the same form.
     until: u64,
     /// True to add the logs of removed tasks.
     pub(crate) all: bool,
@@ -128,10 +130,10 @@ impl LogQuery {
     /// missing lines.
     fn filter(&self, entry: &LogEntry) -> Option<String> {
         let text = make_plain(&String::from_utf8_lossy(&entry.line));
-        (self.search.is_empty()
+        let is_shown = self.search.is_empty()
             || entry.stream == "wharf"
-            || text.to_ascii_lowercase().contains(&self.search))
-        .then_some(text)
+            || text.to_ascii_lowercase().contains(&self.search);
+        is_shown.then_some(text)
     }
 }
 
@@ -152,7 +154,8 @@ pub(crate) async fn list_removed_services(
     logs.map(|log| log.service).filter(|service| seen.insert(service.clone())).collect()
 }
 
-/// Sends lines until the logs end. After a failure that may pass, the page connects again.
+/// Sends lines until the logs end, and then keeps the WebSocket open. After a transient failure it returns
+/// instead, which closes the WebSocket, so that the page connects again.
 pub(super) async fn serve(visitor: &Visitor, fields: &Fields, output: &mut Output) {
     let state = match send_lines(visitor, fields, output).await {
         Ok(()) => "This is the end of the log.".to_owned(),
@@ -179,13 +182,15 @@ async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> 
     let query = LogQuery::parse(fields)?;
     // The last lines of a task may be after the range, or may not match.
     let tail = (query.search.is_empty() && query.until == 0).then_some(MAX_LINES as u64);
-    let mut entries =
-        stream::select_all(query.open(visitor, query.until == 0 || query.until > read_clock(), tail).await?);
+    let follow = query.until == 0 || query.until > read_clock();
+    let mut entries = stream::select_all(query.open(visitor, follow, tail).await?);
     output.send(render_state("New lines appear as they are written.")).await;
     let mut lines = VecDeque::<(LogEntry, String)>::new();
     let mut sends = tokio::time::interval(SEND_INTERVAL);
     sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        // Collect lines in the order of their times, and send them at each tick. `end` is the result of the
+        // logs once they have ended, and `None` after a tick.
         let end = tokio::select! {
             entry = entries.next() => match entry {
                 Some(Ok(entry)) => {
@@ -199,7 +204,8 @@ async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> 
             },
             _ = sends.tick(), if !lines.is_empty() => None,
         };
-        output.send(html! { div #lines data-append { @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) } } }).await;
+        let batch = html! { div #lines data-append { @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) } } };
+        output.send(batch).await;
         if let Some(result) = end {
             return result;
         }
@@ -209,9 +215,10 @@ async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> 
 fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
     let shown = text.char_indices().nth(MAX_LINE_LENGTH).map_or(text, |(end, _)| &text[..end]);
     // Only ASCII letters change, so both texts have their characters at the same places.
-    let found = shown.to_ascii_lowercase().find(search).filter(|_| !search.is_empty());
+    let found = if search.is_empty() { None } else { shown.to_ascii_lowercase().find(search) };
     let (before, rest) = shown.split_at(found.unwrap_or(shown.len()));
-    let (marked, after) = rest.split_at(found.map_or(0, |_| search.len()));
+    let (marked, after) = rest.split_at(if found.is_some() { search.len() } else { 0 });
+    // The name of the task selects one of the five colour classes c10 to c14.
     let colour = 10 + entry.task.bytes().map(usize::from).sum::<usize>() % 5;
     html! {
         div data-at=(entry.at / 1000) class=[(entry.stream == "wharf").then_some("c11")] {
@@ -231,6 +238,7 @@ pub(crate) async fn read_as_text(
     visitor: &Visitor,
     query: LogQuery,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+    // Merge the sorted streams. Each source is a pair of its next entry and the rest of its stream.
     let mut sources = Vec::new();
     for mut entries in query.open(visitor, false, None).await? {
         sources.extend(entries.message().await?.map(|first| (first, entries)));

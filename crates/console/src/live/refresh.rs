@@ -1,4 +1,8 @@
-//! Keeps a page up to date: loads it again after each change, and sends it if it differs.
+//! Keeps an open page up to date through its WebSocket.
+//!
+//! The loop renders the page, sends it if it differs from the last version, and waits for a change of the
+//! objects that the page has asked to watch. While it waits, it forwards the CPU and memory readings of the
+//! page's tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +33,7 @@ const PAUSE_FACTOR: u32 = 4;
 /// Delay before a watch that has ended is opened again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Sends the page and its changes, while this controller can.
+/// Sends the page and its changes. Returns if the page should reconnect, possibly to another controller.
 pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output) {
     let changed = Arc::new(Notify::new());
     let mut meters = Meters::new();
@@ -50,6 +54,7 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
             // The page connects again.
             RetryHint::OtherController => return sleep(RETRY_DELAY).await,
             RetryHint::Nothing => {
+                // Stay connected but idle. A reconnect would only be refused again.
                 drop((watches, meters));
                 return std::future::pending().await;
             }

@@ -1,5 +1,9 @@
-//! Connects the terminal of a page to a shell in a container. The browser sends keys as binary messages, and
-//! its size as `ROWS COLUMNS`.
+//! Connects the terminal of a page to a shell in a container.
+//!
+//! The browser sends keys as binary messages, and its size as the text `ROWS COLUMNS`. The terminal is
+//! emulated here, and the browser receives pictures of its screen as HTML. Three loops run concurrently:
+//! `forward_input` passes keys to the shell, `read_output` feeds the shell's output to the terminal, and
+//! `draw` sends a picture after each change. If the browser leaves first, the shell gets SIGHUP.
 
 use std::time::Duration;
 

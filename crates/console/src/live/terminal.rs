@@ -49,6 +49,7 @@ impl Callbacks for QueryReplies {
         let (row, column) = screen.cursor_position();
         match (prefix, parameters, command) {
             _ if self.0.len() > MAX_ANSWER_BYTES => {}
+            // The position of the cursor.
             (None, [[6]], 'n') => {
                 self.0.push_str(&format!("\x1b[{};{}R", row + 1, (column + 1).min(screen.size().1.get())));
             }
@@ -72,7 +73,8 @@ impl Terminal {
     }
 
     pub(super) fn resize(&mut self, size: Size) {
-        // A smaller screen loses its last rows. They have the prompt, so the first rows leave instead.
+        // Shrinking would cut off the last rows, which have the prompt. So scroll up (`S`) and move the
+        // cursor up (`A`) first, and lose the first rows instead.
         let lost = (self.0.screen().cursor_position().0 + 1).saturating_sub(size.rows.get());
         if lost > 0 && !self.0.screen().alternate_screen() {
             self.0.process(format!("\x1b[{lost}S\x1b[{lost}A").as_bytes());

@@ -1,4 +1,6 @@
-//! CPU and memory of the running tasks on a page.
+//! Live CPU and memory usage of the running tasks on a page. The page contains a placeholder for each task.
+//! [`Meters`] streams readings from the tasks' nodes, and renders each as an element that replaces the
+//! placeholder.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -93,6 +95,7 @@ fn compute_load(before: &Usage, after: &Usage) -> Option<u64> {
 
 fn render_reading(task: &str, usage: &Usage, loads: &VecDeque<u64>) -> Markup {
     let scale = loads.iter().copied().fold(MIN_CHART_SCALE, u64::max);
+    // Each second is two units wide. The newest reading is at the right, and the y axis points down.
     let place = |(age, load): (usize, &u64)| {
         format!(
             "{},{} ",
@@ -100,9 +103,10 @@ fn render_reading(task: &str, usage: &Usage, loads: &VecDeque<u64>) -> Markup {
             1 + CHART_HEIGHT - load.saturating_mul(CHART_HEIGHT) / scale
         )
     };
+    let points: String = loads.iter().rev().enumerate().map(place).collect();
     html! {
         span id={ "usage-" (task) } .usage {
-            svg viewBox="0 0 62 20" aria-hidden="true" { polyline points=(loads.iter().rev().enumerate().map(place).collect::<String>()) {} }
+            svg viewBox="0 0 62 20" aria-hidden="true" { polyline points=(points) {} }
             span { @if let Some(load) = loads.back() { (load / 10) "." (load % 10) " %" } }
             span { (format_size(usage.memory)) @if usage.memory_limit > 0 { span .muted { " of " (format_size(usage.memory_limit)) } } }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use wharf_cluster::{keywords::Keyword, model::AuditResult};
 use wharf_proto::v1::{
-    AccessRecord, Kind, ListAccessRequest, ReadAuditRequest, access_record::Value,
+    AccessRecord, AuditEntry, Kind, ListAccessRequest, ReadAuditRequest, access_record::Value,
     audit_api_client::AuditApiClient,
 };
 
@@ -17,7 +17,7 @@ use crate::{
         render_state, render_time,
         table::{
             Column::{Actions, Extra, Main},
-            Table, cells,
+            Row, Table, cells,
         },
     },
     route::{Fields, link},
@@ -144,6 +144,29 @@ pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup 
     }
 }
 
+fn render_audit_row(entry: &AuditEntry) -> Row {
+    let time =
+        entry.time.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    let object =
+        html! { span .long { (entry.object) } @if !entry.detail.is_empty() { small { (entry.detail) } } };
+    let user = html! { span .long { (entry.user) } };
+    let tone = match AuditResult::from_keyword(&entry.result) {
+        Some(AuditResult::Done | AuditResult::Allowed) => Tone::Good,
+        _ => Tone::Bad,
+    };
+    let result = html! { (render_state(tone, &entry.result)) @if entry.count > 1 { small { (entry.count) " times" } } };
+    let cells = cells![
+        render_time(time.unwrap_or_default(), "full"),
+        user,
+        entry.action,
+        entry.stack.replace(',', ", "),
+        object,
+        result,
+        entry.address
+    ];
+    (entry.sequence.to_string(), cells)
+}
+
 pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View> {
     let user = query.get("user").trim();
     let stack = query.get("stack").trim();
@@ -169,14 +192,7 @@ pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View
         Extra("From"),
     ];
     let table = Table { name: "entries", columns, empty: "No entry matches.", command: "wharf audit" };
-    let list = table.render(&entries, |entry| {
-        let time = entry.time.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
-        let object = html! { span .long { (entry.object) } @if !entry.detail.is_empty() { small { (entry.detail) } } };
-        let user = html! { span .long { (entry.user) } };
-        let tone = if matches!(AuditResult::from_keyword(&entry.result), Some(AuditResult::Done | AuditResult::Allowed)) { Tone::Good } else { Tone::Bad };
-        let result = html! { (render_state(tone, &entry.result)) @if entry.count > 1 { small { (entry.count) " times" } } };
-        (entry.sequence.to_string(), cells![render_time(time.unwrap_or_default(), "full"), user, entry.action, entry.stack.replace(',', ", "), object, result, entry.address])
-    });
+    let list = table.render(&entries, render_audit_row);
     let content = html! {
         (render_heading("Audit log", &format!("Who has done what: the last {AUDIT_ENTRIES} entries.")))
         form #filter .filter action="audit" role="search" {

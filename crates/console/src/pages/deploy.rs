@@ -33,7 +33,7 @@ const MAX_FILES: usize = 300;
 
 /// Initial content of the editor.
 #[derive(Default)]
-struct Start {
+struct EditorContent {
     /// Fields above the text.
     head: Markup,
     text: String,
@@ -54,14 +54,14 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         "" => (None, None),
         _ => (client.read_project(stack).await?, find_source(visitor, stack).await?),
     };
-    let start = match &project {
+    let editor = match &project {
         Some(project) => open_project(project, stack, query.get("file"))?,
-        None => Start {
+        None => EditorContent {
             head: html! { label .grow { "Stack name (default: from the file)" input name="stack" value=(stack) autocomplete="off"; } },
             variables: Some(String::new()),
             is_checked: true,
             is_yaml: true,
-            ..Start::default()
+            ..EditorContent::default()
         },
     };
     let rolled_back = if project.is_some() { list_rolled_back(visitor, stack).await? } else { Vec::new() };
@@ -87,26 +87,26 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                 }
             }
         }
-        form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_checked] {
+        form #deploy method="post" action="plan" autocomplete="off" data-checked[editor.is_checked] {
             div .source {
-                div .filter { (start.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
+                div .filter { (editor.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
                 div .editor {
                     div .sheet {
-                        div #coloured aria-hidden="true" data-yaml[start.is_yaml] {}
+                        div #coloured aria-hidden="true" data-yaml[editor.is_yaml] {}
                         textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) spellcheck="false"
-                            autocapitalize="off" required { "\n" (start.text) }
+                            autocapitalize="off" required { "\n" (editor.text) }
                     }
                 }
                 details {
                     summary { "Variables" }
-                    @if let Some(variables) = &start.variables {
+                    @if let Some(variables) = &editor.variables {
                         label {
                             "One in each line, as in a file .env"
                             textarea name="variables" rows="4" spellcheck="false" autocapitalize="off"
                             placeholder="TAG=1.27" { "\n" (variables) }
                         }
                     }
-                    @for (name, value) in &start.environment {
+                    @for (name, value) in &editor.environment {
                         input type="hidden" name="variable" value=(name);
                         label { (name) ", from the shell of wharf apply" textarea name="value" rows="1" spellcheck="false" autocapitalize="off" { "\n" (value) } }
                     }
@@ -135,7 +135,7 @@ async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>>
 }
 
 /// Returns the editor's content for one file of a project; without a name, for its main Compose file.
-fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Start> {
+fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<EditorContent> {
     let variables_file = find_variables_file(project, stack);
     let path = match project.compose_files().first() {
         Some(main) if file.is_empty() || file == variables_file => main.as_str(),
@@ -146,10 +146,12 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
             "{path} is no text of up to 1 MiB in stack {stack}; to get all files: wharf download {stack}"
         ))
     })?;
-    let mut files: Vec<&str> = (project.files())
+    let mut files: Vec<&str> = project
+        .files()
         .filter(|(other, size)| *other != variables_file && *size <= MAX_FILE_BYTES as u64)
         .map(|(other, _)| other)
         .collect();
+    // Compose files come first.
     files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
     let head = html! {
         input type="hidden" name="stack" value=(stack);
@@ -170,7 +172,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
         }
     };
     let has_variables = project.read_file(&variables_file).is_ok();
-    Ok(Start {
+    Ok(EditorContent {
         head,
         text,
         variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },

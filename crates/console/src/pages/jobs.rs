@@ -7,7 +7,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     display::format_values,
-    v1::{JobRun, Kind, Schedule, Service, Volume},
+    v1::{JobRun, Kind, Problem, Schedule, Service, Volume},
 };
 
 use super::{View, volume};
@@ -19,7 +19,7 @@ use crate::{
         render_age, render_list_heading, render_state, render_time,
         table::{
             Column::{Actions, Extra, Main},
-            Table, cells,
+            Row, Table, cells,
         },
     },
     route::link,
@@ -33,6 +33,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         volume::read_jobs(visitor),
     )?;
     jobs.retain(|service| service.is_job() && service.stack != RUN_STACK);
+    // Jobs with problems come first. All others keep their order.
     jobs.sort_by_key(|job| judge_service(job, &problems).0.min(Tone::Busy));
     volumes.retain(|volume| volume.backups_declared || volume.last_backup.is_some());
     let rights = &visitor.rights;
@@ -49,25 +50,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         empty: "There are no jobs. A service becomes one with x-wharf-schedule in its section deploy.",
         command: "wharf get jobs",
     };
-    let jobs = table.render_matching(filter, &jobs, |job| {
-        let last = match (job.runs.last(), job.has_runs()) {
-            (Some(run), _) => html! { (render_result(run)) " " (render_age(run.since)) @if !run.message.is_empty() { small { (run.message) } } },
-            (None, true) => html! { span .muted { "none yet" } },
-            (None, false) => {
-                let (tone, state) = judge_service(job, &problems);
-                render_state(tone, state)
-            }
-        };
-        let earlier = html! {
-            span .runs {
-                @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
-                    span class={ "state " (judge_run(run).name()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
-                }
-            }
-        };
-        let run = html! { @if rights.allows(Action::Restart, &job.stack) && job.parameters().is_empty() { (buttons::render_run(&job.name)) } };
-        (job.id.clone(), cells![link_service(&job.name), last, earlier, html! { (render_next_run(job)) @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } } }, render_schedule(job.schedule()), run])
-    });
+    let jobs = table.render_matching(filter, &jobs, |job| render_job_row(job, &problems, rights));
     let content = html! {
         (render_list_heading("Jobs and backups", "What runs by time, and how it went.", filter))
         (volume::render_jobs(&work, &volumes, rights))
@@ -76,6 +59,33 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     };
     let watches = vec![list_request(Kind::Service), list_request(Kind::Volume)];
     Ok(View { watches, ..View::new("Jobs and backups", "jobs", content) })
+}
+
+fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
+    let last = match job.runs.last() {
+        Some(run) => {
+            html! { (render_result(run)) " " (render_age(run.since)) @if !run.message.is_empty() { small { (run.message) } } }
+        }
+        None if job.has_runs() => html! { span .muted { "none yet" } },
+        None => {
+            let (tone, state) = judge_service(job, problems);
+            render_state(tone, state)
+        }
+    };
+    let earlier = html! {
+        span .runs {
+            @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
+                span class={ "state " (judge_run(run).name()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
+            }
+        }
+    };
+    let next = html! { (render_next_run(job)) @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } } };
+    let may_run = rights.allows(Action::Restart, &job.stack) && job.parameters().is_empty();
+    let run = html! { @if may_run { (buttons::render_run(&job.name)) } };
+    (
+        job.id.clone(),
+        cells![link_service(&job.name), last, earlier, next, render_schedule(job.schedule()), run],
+    )
 }
 
 fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {

@@ -57,14 +57,12 @@ fn judge_node(node: &Node) -> (Tone, String) {
         (None, Some(Availability::Active)) if node.state() == Some(NodeState::Ready) => Tone::Good,
         _ => Tone::Quiet,
     };
-    (
-        tone,
-        if node.availability() == Some(Availability::Active) {
-            state.to_owned()
-        } else {
-            format!("{state}, {}", node.availability)
-        },
-    )
+    let text = if node.availability() == Some(Availability::Active) {
+        state.to_owned()
+    } else {
+        format!("{state}, {}", node.availability)
+    };
+    (tone, text)
 }
 
 /// Renders nodes, those with problems first. With `rights`, an admin gets buttons.
@@ -76,7 +74,8 @@ pub(super) fn render_list(
 ) -> Markup {
     let columns =
         [Main("Node"), Main("State"), Main("Tasks"), Main("CPUs"), Main("Memory"), Main("Disk"), Actions];
-    let columns = &columns[..columns.len() - usize::from(!rights.is_some_and(Rights::is_admin))];
+    let has_actions = rights.is_some_and(Rights::is_admin);
+    let columns = if has_actions { &columns[..] } else { &columns[..columns.len() - 1] };
     let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node), node)).collect();
     nodes.sort_by_key(|((tone, _), _)| *tone.min(&Tone::Busy));
     let table = Table {
@@ -126,11 +125,16 @@ fn render_controllers(controllers: &[Controller], filter: &str) -> Markup {
         command: "wharf get controllers",
     };
     table.render_matching(filter, controllers, |controller| {
+        let (tone, text) =
+            if controller.reachable { (Tone::Good, "reachable") } else { (Tone::Bad, "unreachable") };
         let state = html! {
-            (if controller.reachable { render_state(Tone::Good, "reachable") } else { render_state(Tone::Bad, "unreachable") })
+            (render_state(tone, text))
             @if !controller.message.is_empty() { small { (controller.message) } }
         };
-        (controller.id.clone(), cells![controller.name, state, controller.role, controller.address, controller.version])
+        (
+            controller.id.clone(),
+            cells![controller.name, state, controller.role, controller.address, controller.version],
+        )
     })
 }
 
@@ -151,12 +155,13 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         .into_iter()
         .zip(render_use(&node, used.get(&node.id)));
     let mut problems = visitor.list_problems("").await?;
-    let own: Vec<String> = problems
+    let own_problem_ids: Vec<String> = problems
         .iter()
         .filter(|problem| problem.node == node.name)
         .map(|problem| problem.id.clone())
         .collect();
-    problems.retain(|problem| own.contains(&problem.id) || own.contains(&problem.cause));
+    problems
+        .retain(|problem| own_problem_ids.contains(&problem.id) || own_problem_ids.contains(&problem.cause));
     let (tone, state) = judge_node(&node);
     let facts = [
         ("Address", machine.address),
@@ -167,20 +172,23 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n"),
         ),
     ];
+    let figures = figures.filter(|(_, figure)| !figure.0.is_empty());
+    let node_events =
+        events.iter().filter(|event| event.kind() == Some(Kind::Node) && event.name == node.name);
     let content = html! {
         header #heading {
             div { h1 { (node.name) } p .muted { span role="status" { (render_state(tone, &state)) } " · joined " (render_age(node.joined)) } }
             @if visitor.rights.is_admin() { div .actions { (buttons::render_availability(&node.name, &node.availability)) } }
         }
         (render_problems(&problems, &visitor.rights))
-        dl #figures { @for (name, figure) in figures.filter(|(_, figure)| !figure.0.is_empty()) { div .card { dt { (name) } dd { (figure) } } } }
+        dl #figures { @for (name, figure) in figures { div .card { dt { (name) } dd { (figure) } } } }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (graphs)
         section #machine {
             h2 { "Machine" }
             dl .card .facts { (render_facts(&facts)) }
         }
-        (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Node) && event.name == node.name)))
+        (render_events("Events", node_events))
     };
     let watches = vec![GetRequest { node: node.id.clone(), ..list_request(Kind::Node) }, own_tasks];
     Ok(View { watches, measured: select_measured(&tasks), ..View::new(&node.name, "nodes", content) })

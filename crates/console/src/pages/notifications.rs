@@ -1,4 +1,4 @@
-//! Targets with their sent messages, silences, and the problems that have ended.
+//! The page of notifications: their targets (channels) with the sent messages, silences, and past problems.
 
 use maud::{Markup, html};
 use wharf_client::MAX_MESSAGE_BYTES;
@@ -32,7 +32,7 @@ const DURATIONS: [(u32, &str); 4] = [(1, "1 hour"), (8, "8 hours"), (24, "1 day"
 pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     let rights = &visitor.rights;
     let silences = visitor.notify_api().list_silences(ListNotifyRequest {}).await?.into_inner().silences;
-    // A refusal would be an entry of the audit log.
+    // Only request the targets if the visitor may see them, because a refusal would add to the audit log.
     let targets = match rights.check_anywhere(Action::Deploy) {
         Ok(()) => Some(visitor.notify_api().list_targets(ListNotifyRequest {}).await?.into_inner().targets),
         Err(_) => None,

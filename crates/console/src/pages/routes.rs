@@ -82,13 +82,12 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
 
 fn judge_route(route: &Route, problems: &[Problem]) -> (Tone, &'static str) {
     let name = route.name();
-    match problems
-        .iter()
-        .filter(|problem| find_subject(problem) == Some(Subject::Route(&name)))
-        .map(find_tone)
-        .min()
-    {
-        _ if route.unusable => (Tone::Bad, "unusable"),
+    if route.unusable {
+        return (Tone::Bad, "unusable");
+    }
+    let own_problems = problems.iter().filter(|problem| find_subject(problem) == Some(Subject::Route(&name)));
+    // The smallest tone is the worst.
+    match own_problems.map(find_tone).min() {
         Some(tone) => (tone, "failing"),
         // The service may be starting, or stopped on purpose.
         None if !route.problem.is_empty() => (Tone::Warning, "not serving"),
@@ -192,7 +191,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
     };
     let watch = GetRequest { stack: stack.to_owned(), by_owner: true, ..list_request(Kind::Service) };
-    let watches = Vec::from_iter((!route.service.is_empty()).then_some(watch));
+    let watches = if route.service.is_empty() { Vec::new() } else { vec![watch] };
     Ok(View { watches, ..View::new(&format!("Route {name}"), "routes", content) })
 }
 

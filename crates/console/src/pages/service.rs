@@ -45,6 +45,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         },
     )?;
     let mut problems = visitor.list_problems(&service.owner).await?;
+    // Show the service's own problems, and the problems that have caused them.
     let own = problems.iter().filter(|problem| problem.service == service.name);
     let causes: Vec<String> = own.map(|problem| problem.cause.clone()).collect();
     problems.retain(|problem| problem.service == service.name || causes.contains(&problem.id));
@@ -98,12 +99,13 @@ fn sum_limits(service: &Service) -> Limits {
 
 fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let allows = |action| service.stack != RUN_STACK && rights.allows(action, &service.stack);
+    let mode = service.spec.as_ref().and_then(|spec| spec.mode);
     html! {
         @if allows(Action::Restart) && service.parameters().is_empty() {
             @if service.is_job() { (buttons::render_run(&service.name)) } @else { (buttons::render_restart(&service.name)) }
         }
-        @if let Some(Mode::Replicated(mode)) = service.spec.as_ref().and_then(|spec| spec.mode).filter(|_| allows(Action::Scale)) {
-            (buttons::render_scale(&service.name, mode.replicas))
+        @if let Some(Mode::Replicated(mode)) = mode {
+            @if allows(Action::Scale) { (buttons::render_scale(&service.name, mode.replicas)) }
         }
     }
 }
@@ -172,8 +174,9 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
     table.render(&newest_first, |(index, version)| {
         let is_current = version.version == service.template;
         let number = html! { span .narrow { "Version " } (version.version) @if is_current { " " span .tag { "current" } } };
+        let previous = index.checked_sub(1).map(|before| &service.history[before]);
         let differences = html! {
-            @match index.checked_sub(1).map(|before| compare_versions(&service.stack, &service.history[before], version)) {
+            @match previous.map(|previous| compare_versions(&service.stack, previous, version)) {
                 None => span .muted { "The oldest version that is kept" },
                 Some(differences) => ul .differences {
                     @for difference in differences { li { strong { (difference.setting) } " " (difference.change.replace(" -> ", " → ")) } }

@@ -55,7 +55,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let stack = find_stack(&source, name).cloned().unwrap_or_default();
     let waiting = stack.wanted().filter(|wanted| wanted.state() == Some(DeploymentState::Waiting));
     let may_deploy = visitor.rights.allows(Action::Deploy, name);
-    let previews: Vec<_> = (source.stacks.iter())
+    let previews: Vec<_> = source
+        .stacks
+        .iter()
         .filter(|other| other.is_preview && !stack.is_preview)
         .map(|other| (&source, other.name.as_str()))
         .collect();
@@ -67,12 +69,14 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         })
         .collect();
     let question = format!("Deploy the newest commit of {name} now? It replaces changes by hand.");
+    let approvable = if may_deploy { waiting } else { None };
+    let stack_exists = stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some();
     let content = html! {
         header #heading {
             div {
                 h1 {
                     "Commits of "
-                    @if stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some() { a href=(link("stack", "name", name)) { (name) } }
+                    @if stack_exists { a href=(link("stack", "name", name)) { (name) } }
                     @else { (name) }
                 }
                 p .muted {
@@ -83,9 +87,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             @if may_deploy { div .actions { (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question)) } }
         }
         (render_problems(&problems, &visitor.rights))
-        // Its problem is only listed after a while.
+        // An unreadable repository only becomes a problem after a while. Until then, show the error here.
         @if !source.error.is_empty() && problems.is_empty() { div #unreadable .card .problem .warning { p .reason { (source.error) } } }
-        @if let Some(waiting) = waiting.filter(|_| may_deploy) {
+        @if let Some(waiting) = approvable {
             (render_loader("read-plan", name, &waiting.number.to_string()))
             div #plan data-keep { p .muted { "Reading the plan…" } }
         }
@@ -156,8 +160,10 @@ fn render_result(deployment: &SourceDeployment) -> Markup {
 
 /// Renders how far the wanted commit of one of a source's stacks has come.
 pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
+    if !source.error.is_empty() {
+        return render_state(Tone::Bad, "unreadable");
+    }
     match find_stack(source, stack).and_then(SourceStack::wanted) {
-        _ if !source.error.is_empty() => render_state(Tone::Bad, "unreadable"),
         Some(wanted) => render_result(wanted),
         None => render_state(Tone::Busy, "new"),
     }
@@ -174,7 +180,8 @@ fn render_commits(stack: &SourceStack) -> Markup {
         empty: "The repository has not been read yet.",
         command: "wharf source show NAME",
     };
-    // "Deploy now" replaces the attempt that its own look at the repository has begun.
+    // "Deploy now" polls the repository, which can start a deployment of the same commit that is superseded
+    // at once. Hide that duplicate.
     let mut deployments: Vec<_> = stack.deployments.iter().collect();
     deployments.dedup_by(|older, newer| {
         older.commit == newer.commit && older.state() == Some(DeploymentState::Superseded)

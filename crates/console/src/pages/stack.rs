@@ -133,7 +133,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &tasks };
     let (tone, state) = judge_stack(name, services.iter(), &problems);
     let declared = stacks.first().filter(|stack| !stack.undeclared);
-    let is_project = |service: &Service| {
+    let is_from_docker_compose = |service: &Service| {
         let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
         name != RUN_STACK && container.is_some_and(|container| container.labels.contains_key(PROJECT_LABEL))
     };
@@ -150,7 +150,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             div .actions {
                 a .button href=(link("logs", "stack", name)) { "Logs" }
                 @if source.is_some() { a .button href=(link("source", "name", name)) { "Commits" } }
-                @if let Some(stack) = stacks.first().filter(|_| name != RUN_STACK) { (render_actions(stack, &services, source.as_ref(), &visitor.rights)) }
+                @if name != RUN_STACK {
+                    @if let Some(stack) = stacks.first() { (render_actions(stack, &services, source.as_ref(), &visitor.rights)) }
+                }
             }
         }
         (render_problems(&problems, &visitor.rights))
@@ -159,7 +161,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (render_events("Events", events.iter()))
         @if declared.is_some() { (render_commands(&[("Get its files", &format!("wharf download {name}")), ("Change it with other files", "wharf apply -f FILE")])) }
-        @else if services.iter().any(is_project) {
+        @else if services.iter().any(is_from_docker_compose) {
             (render_commands(&[("Change it", &format!("docker compose -p {name} up -d")), ("Remove it", &format!("docker compose -p {name} down"))]))
         }
     };
@@ -171,21 +173,22 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     let name = stack.name.as_str();
     let is_declared = !stack.undeclared;
     let may_deploy = is_declared && rights.allows(Action::Deploy, name);
-    let can = |switch: Switch| {
-        (if is_declared { may_deploy } else { rights.allows(Action::Restart, name) })
-            && services.iter().any(|service| switch.affects(service, is_declared))
-    };
-    let returns = if source.is_some() { " A later commit may deploy it again." } else { "" };
+    // A stack without a Compose file consists of standalone containers, which can be stopped without a
+    // deployment.
+    let may_switch = if is_declared { may_deploy } else { rights.allows(Action::Restart, name) };
+    let can =
+        |switch: Switch| may_switch && services.iter().any(|service| switch.affects(service, is_declared));
+    let redeploy_note = if source.is_some() { " A later commit may deploy it again." } else { "" };
     let mut stop = format!("Stop {name}?");
     if is_declared {
         stop += KEPT_DATA;
         let global = services.iter().filter(|service| service.mode == "global");
         stop.extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
-        stop += returns;
+        stop += redeploy_note;
     }
     let remove = format!(
         "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
-         will fail.{KEPT_DATA}{returns}"
+         will fail.{KEPT_DATA}{redeploy_note}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }

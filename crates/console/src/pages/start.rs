@@ -109,29 +109,61 @@ fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, 
     let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
     // Without measurements, as with old agents, the reservations are all that is known.
     let is_measured = usable().any(|node| used.contains_key(&node.id));
-    let mut cpus = (0, 0);
-    let mut memory = (0, 0);
+    let mut cpus = Share::default();
+    let mut memory = Share::default();
     for node in usable().filter(|node| !is_measured || used.contains_key(&node.id)) {
         let Some(machine) = &node.description else { continue };
         let reserved = node.reserved.unwrap_or_default();
-        let part = used
-            .get(&node.id)
-            .map_or((reserved.nano_cpus, reserved.memory), |used| (used.nano_cpus, used.memory));
-        cpus = (part.0.saturating_add(cpus.0), machine.nano_cpus.saturating_add(cpus.1));
-        memory = (part.1.saturating_add(memory.0), machine.memory.saturating_add(memory.1));
+        let (used_cpus, used_memory) = match used.get(&node.id) {
+            Some(used) => (used.nano_cpus, used.memory),
+            None => (reserved.nano_cpus, reserved.memory),
+        };
+        cpus.add(used_cpus, machine.nano_cpus);
+        memory.add(used_memory, machine.memory);
     }
-    let format_number: fn(u64) -> String = |number| number.to_string();
-    let judge_count: fn(u64, u64) -> Option<Tone> = |part, total| (part < total).then_some(Tone::Warning);
-    let figures = [
-        ("Tasks running", (running, desired), format_number, judge_count),
-        ("Nodes ready", (ready().count() as u64, nodes.len() as u64), format_number, judge_count),
-        (if is_measured { "CPUs in use" } else { "CPUs reserved" }, cpus, format_cpus, judge_use),
-        (if is_measured { "Memory in use" } else { "Memory reserved" }, memory, format_bytes, judge_use),
-    ];
+    let tasks = Share { part: running, total: desired };
+    let ready_nodes = Share { part: ready().count() as u64, total: nodes.len() as u64 };
+    let (cpus_label, memory_label) =
+        if is_measured { ("CPUs in use", "Memory in use") } else { ("CPUs reserved", "Memory reserved") };
     html! {
         dl #figures {
-            @for (name, (part, total), format, judge) in figures {
-                div .card { dt { (name) } dd { strong { (format(part)) } " of " (format(total)) (render_bar(part, total, judge(part, total))) } }
+            (tasks.render_count("Tasks running"))
+            (ready_nodes.render_count("Nodes ready"))
+            (cpus.render_resource(cpus_label, format_cpus))
+            (memory.render_resource(memory_label, format_bytes))
+        }
+    }
+}
+
+/// Figure such as "3 of 4".
+#[derive(Default)]
+struct Share {
+    part: u64,
+    total: u64,
+}
+
+impl Share {
+    fn add(&mut self, part: u64, total: u64) {
+        self.part = self.part.saturating_add(part);
+        self.total = self.total.saturating_add(total);
+    }
+
+    /// Renders a number of objects, with a warning if some are missing.
+    fn render_count(&self, label: &str) -> Markup {
+        self.render(label, |number| number.to_string(), (self.part < self.total).then_some(Tone::Warning))
+    }
+
+    /// Renders the use of a resource, with a warning if little is left.
+    fn render_resource(&self, label: &str, format: fn(u64) -> String) -> Markup {
+        self.render(label, format, judge_use(self.part, self.total))
+    }
+
+    fn render(&self, label: &str, format: fn(u64) -> String, tone: Option<Tone>) -> Markup {
+        let Share { part, total } = *self;
+        html! {
+            div .card {
+                dt { (label) }
+                dd { strong { (format(part)) } " of " (format(total)) (render_bar(part, total, tone)) }
             }
         }
     }

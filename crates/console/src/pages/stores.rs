@@ -28,7 +28,7 @@ use crate::{
         render_age, render_state,
         table::{
             Column::{Extra, Main},
-            cells,
+            Row, cells,
         },
     },
 };
@@ -38,6 +38,7 @@ const PARALLEL_REQUESTS: usize = 32;
 
 pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View> {
     let volumes: Vec<Volume> = visitor.get(list_request(Kind::Volume)).await?;
+    // Ask the nodes that store a volume (its homes) or a standby copy of it.
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
     let standbys = volumes.iter().filter_map(|volume| Some(&volume.standby.as_ref()?.node_id));
@@ -67,7 +68,8 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
         };
         let size: Option<u64> =
             volume.homes.iter().map(|home| sizes.get(&home.node_id)?.volumes.get(&volume.name)).sum();
-        let size = size.filter(|_| !volume.homes.is_empty()).map(format_size).unwrap_or_default();
+        let size =
+            if volume.homes.is_empty() { String::new() } else { size.map(format_size).unwrap_or_default() };
         (
             volume.name.clone(),
             cells![
@@ -83,7 +85,8 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
     Ok(create_view(&VOLUME_PAGE, filter, &list))
 }
 
-/// Returns a node with the sizes of its volumes and the ages of its copies; none if it does not answer.
+/// Returns the node's id, and the sizes of its volumes and the ages of its standby copies. The details are
+/// empty if the node does not answer.
 async fn read_volume_sizes(visitor: &Visitor, node: String) -> (String, NodeDetails) {
     let what = What::DescribeNode(DescribeNode { known_volume_sizes: true, ..DescribeNode::default() });
     if let Ok(mut session) = visitor.client().interact(&node, what).await {
@@ -96,6 +99,9 @@ async fn read_volume_sizes(visitor: &Visitor, node: String) -> (String, NodeDeta
     (node, NodeDetails::default())
 }
 
+/// Images with the names of the nodes that have them, by short name and digest.
+type ImageRows = BTreeMap<(String, String), (NodeImage, BTreeSet<String>)>;
+
 pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View> {
     let request = NodeImagesRequest {
         nodes: Vec::new(),
@@ -104,7 +110,7 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
     let replies = visitor.api().node_images(request).await?.into_inner();
     let deadline = Instant::now() + NODE_TIMEOUT;
     let mut replies = std::pin::pin!(replies.take_until(sleep_until(deadline)));
-    let mut images = BTreeMap::<(String, String), (NodeImage, BTreeSet<String>)>::new();
+    let mut images = ImageRows::new();
     let mut failures = BTreeMap::new();
     while let Some(reply) = replies.next().await.transpose()? {
         match reply.reply {
@@ -123,31 +129,10 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
     }
     merge_unnamed(&mut images);
     let columns = &[Main("Image"), Extra("Digest"), Main("Size"), Extra("Nodes"), Main("State")];
-    let list = render_list(
-        &IMAGE_PAGE,
-        columns,
-        filter,
-        &Vec::from_iter(images),
-        |((name, _), (image, nodes))| {
-            let digest = html! { code .whole { (image.digest.trim_start_matches("sha256:").chars().take(12).collect::<String>()) } };
-            let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
-            let state = if image.in_use {
-                render_state(Tone::Good, "in use")
-            } else {
-                render_state(Tone::Quiet, "unused")
-            };
-            (
-                format!("{name} {}", image.digest),
-                cells![
-                    html! { @if name.is_empty() { span .muted { "no name" } } @else { code { (name) } } },
-                    digest,
-                    format_size(image.size),
-                    nodes,
-                    state
-                ],
-            )
-        },
-    );
+    let list =
+        render_list(&IMAGE_PAGE, columns, filter, &Vec::from_iter(images), |((name, _), (image, nodes))| {
+            render_image_row(name, image, nodes)
+        });
     let list = html! {
         (list)
         @for (node, error) in &failures { p .muted .more { "The images of " (node) " are missing: " (error) } }
@@ -156,8 +141,18 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
     Ok(create_view(&IMAGE_PAGE, filter, &list))
 }
 
+fn render_image_row(name: &str, image: &NodeImage, nodes: &BTreeSet<String>) -> Row {
+    let title = html! { @if name.is_empty() { span .muted { "no name" } } @else { code { (name) } } };
+    let short_digest: String = image.digest.trim_start_matches("sha256:").chars().take(12).collect();
+    let digest = html! { code .whole { (short_digest) } };
+    let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
+    let state =
+        if image.in_use { render_state(Tone::Good, "in use") } else { render_state(Tone::Quiet, "unused") };
+    (format!("{name} {}", image.digest), cells![title, digest, format_size(image.size), nodes, state])
+}
+
 /// Adds each image without a name to a row that has a name for the same digest, if there is one.
-fn merge_unnamed(images: &mut BTreeMap<(String, String), (NodeImage, BTreeSet<String>)>) {
+fn merge_unnamed(images: &mut ImageRows) {
     let unnamed: Vec<_> = images.keys().filter(|(name, _)| name.is_empty()).cloned().collect();
     for key in unnamed {
         let named = images.keys().find(|(name, digest)| !name.is_empty() && *digest == key.1).cloned();

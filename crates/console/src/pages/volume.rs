@@ -9,7 +9,7 @@ use wharf_cluster::{
 };
 use wharf_problems::{Subject, find_subject};
 use wharf_proto::v1::{
-    Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
+    BackupPolicy, Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
     volume_job_request::What,
 };
 
@@ -45,6 +45,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     // Reading a repository is slow and may cost money, so the lists are only read again after a job.
     let last_job = work.ended_jobs.last().map_or("", |job| job.id.as_str());
     let version = format!("{} {last_job}", volume.last_backup.as_ref().map_or(0, |backup| backup.at));
+    let volume_events =
+        events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
     let content = html! {
         header #heading {
             div { h1 { (name) } p .muted { "Volume · created " (render_age(volume.created)) @if volume.removing { " · is being deleted" } } }
@@ -65,17 +67,24 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }
                 @if let Some(schedule) = find_schedule(&volume) { dt { "Schedule" } dd { (render_schedule(Some(schedule))) } }
-                (render_facts(&[
-                    ("Repository", if policy.repository.is_empty() { "that of the cluster".to_owned() } else { policy.repository.clone() }),
-                    ("Kept", policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect::<Vec<_>>().join(", ")),
-                ]))
+                (render_backup_policy(policy))
             }
         }
         (render_loader("list-copies", name, &version))
         div #copies .stacked data-keep { p .muted { "Reading the backups and snapshots…" } }
-        (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name)))
+        (render_events("Events", volume_events))
     };
     Ok(View { watches: vec![list_request(Kind::Volume)], ..View::new(name, "volumes", content) })
+}
+
+fn render_backup_policy(policy: &BackupPolicy) -> Markup {
+    let repository = if policy.repository.is_empty() {
+        "that of the cluster".to_owned()
+    } else {
+        policy.repository.clone()
+    };
+    let rules: Vec<String> = policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect();
+    render_facts(&[("Repository", repository), ("Kept", rules.join(", "))])
 }
 
 fn render_actions(volume: &Volume) -> Markup {
@@ -120,7 +129,10 @@ pub(super) fn render_backup_button(volume: &Volume) -> Markup {
 }
 
 pub(super) fn find_schedule(volume: &Volume) -> Option<&Schedule> {
-    volume.spec.as_ref()?.backup.as_ref().filter(|_| volume.backups_declared)?.schedule.as_ref()
+    if !volume.backups_declared {
+        return None;
+    }
+    volume.spec.as_ref()?.backup.as_ref()?.schedule.as_ref()
 }
 
 pub(super) fn render_last_backup(volume: &Volume) -> Markup {
@@ -172,13 +184,17 @@ pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
 
 /// Renders the running jobs, and for each of `volumes` the result of the last job that a user has started.
 pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: &Rights) -> Markup {
+    // An ended job is shown if no later or running job has the same volumes, and one of them is on this page.
     let is_last = |index: usize, names: &[String]| {
         let later = work.ended_jobs[index + 1..].iter().map(|job| &job.volumes);
         !later.chain(work.jobs.iter().map(|job| &job.volumes)).any(|others| others == names)
             && volumes.iter().any(|volume| names.contains(&volume.name))
     };
-    // The volume itself has the results of its backups.
-    let ended: Vec<_> = (work.ended_jobs.iter().enumerate())
+    // The results of backups are shown with the volume instead.
+    let ended: Vec<_> = work
+        .ended_jobs
+        .iter()
+        .enumerate()
         .filter(|(index, job)| job.kind != "backup" && is_last(*index, &job.volumes))
         .map(|(_, job)| job)
         .collect();
