@@ -139,9 +139,9 @@ async fn show_plan(visitor: &Visitor, mut draft: Draft) -> Result<maud::Markup> 
             return Ok(render_errors(&draft.findings));
         }
     };
-    Ok(
-        html! { (render_findings(&draft.findings)) (render_plan(&draft.spec.name, &plan, &hash_spec(&draft.spec))) },
-    )
+    Ok(html! {
+        (render_findings(&draft.findings)) (render_plan(&draft.spec.name, &plan, &hash_spec(&draft.spec)))
+    })
 }
 
 fn render_errors(errors: &[Finding]) -> maud::Markup {

@@ -37,7 +37,11 @@ pub(crate) fn render_time(millis: u64, format: &'static str) -> Markup {
         .ok()
         .filter(|millis| *millis > 0)
         .and_then(|millis| Timestamp::from_millisecond(millis).ok());
-    html! { @if let Some(time) = time { time datetime=(time) data-format=(format) { (time.strftime("%F %R UTC")) } } }
+    html! {
+        @if let Some(time) = time {
+            time datetime=(time) data-format=(format) { (time.strftime("%F %R UTC")) }
+        }
+    }
 }
 
 /// Renders a command, which a click selects.
@@ -50,14 +54,21 @@ pub(crate) fn render_commands(commands: &[(&str, &str)]) -> Markup {
     html! {
         section #commands {
             h2 { "Commands" }
-            dl .card .facts { @for (purpose, command) in commands { dt { (purpose) } dd { (render_command(command)) } } }
+            dl .card .facts {
+                @for (purpose, command) in commands { dt { (purpose) } dd { (render_command(command)) } }
+            }
         }
     }
 }
 
 /// Renders the entries of a list of names and values. Empty values are left out.
 pub(crate) fn render_facts(facts: &[(&str, String)]) -> Markup {
-    html! { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value.trim_end()) } } } }
+    html! {
+        @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) {
+            dt { (name) }
+            dd { code { (value.trim_end()) } }
+        }
+    }
 }
 
 pub(crate) fn render_heading(title: &str, summary: &str) -> Markup {
@@ -70,7 +81,8 @@ pub(crate) fn render_list_heading(title: &str, summary: &str, filter: &str) -> M
     html! {
         header #heading {
             div { h1 { (title) } p .muted { (summary) } }
-            input #narrow-down type="search" aria-label="Filter" placeholder="Filter" value=(filter) autocomplete="off" autocapitalize="off" spellcheck="false";
+            input #narrow-down type="search" aria-label="Filter" placeholder="Filter" value=(filter)
+                autocomplete="off" autocapitalize="off" spellcheck="false";
         }
     }
 }
@@ -78,7 +90,11 @@ pub(crate) fn render_list_heading(title: &str, summary: &str, filter: &str) -> M
 /// Renders a form that the script sends by itself, and again when `version` changes. It loads a part of the
 /// page that is too expensive for each update.
 pub(crate) fn render_loader(action: &str, name: &str, version: &str) -> Markup {
-    html! { form id={ "load-" (action) } hidden action=(action) data-load=(version) { input type="hidden" name="name" value=(name); } }
+    html! {
+        form id={ "load-" (action) } hidden action=(action) data-load=(version) {
+            input type="hidden" name="name" value=(name);
+        }
+    }
 }
 
 /// Renders the result of an action.
@@ -87,7 +103,11 @@ pub(crate) fn render_notice(result: Result<&str, &str>) -> Markup {
         Ok(text) => (Tone::Good, text),
         Err(text) => (Tone::Bad, text),
     };
-    html! { div #notice role="status" { p class=(tone.name()) { span { (text) } button type="button" data-dismiss { "Close" } } } }
+    html! {
+        div #notice role="status" {
+            p class=(tone.name()) { span { (text) } button type="button" data-dismiss { "Close" } }
+        }
+    }
 }
 
 /// Returns a number with its noun: `1 task`, `2 tasks`.

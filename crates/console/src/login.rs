@@ -58,8 +58,14 @@ pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) ->
                             input type="hidden" name="link";
                             button .primary { "Log in with this link" }
                         }
-                        @for name in providers { a .button href=(link_provider(name)) { "Log in with " (name) } }
-                        p #advice { "For a link that logs you in, run" br; (render_command("wharf console --link")) }
+                        @for name in providers {
+                            a .button href=(link_provider(name)) { "Log in with " (name) }
+                        }
+                        p #advice {
+                            "For a link that logs you in, run"
+                            br;
+                            (render_command("wharf console --link"))
+                        }
                     }
                 }
             }

@@ -70,7 +70,13 @@ impl View {
             Code::Unavailable => ("The cluster does not answer", RetryHint::OtherController),
             _ => ("This page cannot be shown", RetryHint::Changes),
         };
-        let content = html! { div .card .empty { h1 { (title) } p .reason { (status.message()) } a .button href="./" { "Go to the overview" } } };
+        let content = html! {
+            div .card .empty {
+                h1 { (title) }
+                p .reason { (status.message()) }
+                a .button href="./" { "Go to the overview" }
+            }
+        };
         View { retry_hint, ..View::new(title, "", content) }
     }
 }

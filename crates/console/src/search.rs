@@ -62,7 +62,12 @@ pub(crate) async fn search(visitor: &Visitor, text: &str) -> Result<Markup> {
         div #results {
             ul {
                 @for entry in found.iter().take(MAX_RESULTS) {
-                    li { a href=(entry.address) { span { strong { (entry.name) } small { (entry.detail) } } span .muted { (entry.kind) } } }
+                    li {
+                        a href=(entry.address) {
+                            span { strong { (entry.name) } small { (entry.detail) } }
+                            span .muted { (entry.kind) }
+                        }
+                    }
                 }
             }
             p .muted .more role="status" {

@@ -146,7 +146,9 @@ pub(super) fn render_history(kind: Kind, history: &UsageHistory, limits: Limits)
             p .graphs-gap .warning { "Incomplete: " (gap) "." }
         }
         @if points.is_empty() {
-            (render_note(if kind == Kind::Route { "No requests in this time." } else { "No measurements in this time." }))
+            (render_note(
+                if kind == Kind::Route { "No requests in this time." } else { "No measurements in this time." },
+            ))
         } @else {
             div .graphs { @for graph in graphs { (render_graph(graph, history, &points, limits)) } }
             ul .legend {
@@ -207,26 +209,44 @@ fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint], li
         figure .card .graph {
             figcaption { h3 { (graph.title) } }
             div .plot {
-                div .scale { @for value in [top, top / 2.0] { span { (graph.unit.format(value)) } } span { "0" } }
-                svg viewBox="0 0 1000 100" preserveAspectRatio="none" role="img" aria-label={ "Graph of " (graph.title) ". Its numbers follow." }
-                    data-since=(history.since) data-step=(history.step) data-steps=(find_step(history, history.until)) {
+                div .scale {
+                    @for value in [top, top / 2.0] { span { (graph.unit.format(value)) } }
+                    span { "0" }
+                }
+                svg viewBox="0 0 1000 100" preserveAspectRatio="none" role="img"
+                    aria-label={ "Graph of " (graph.title) ". Its numbers follow." }
+                    data-since=(history.since) data-step=(history.step)
+                        data-steps=(find_step(history, history.until)) {
                     path .grid d="M0 0H1000M0 50H1000M0 100H1000M500 0V100" {}
                     (render_marks(history))
                     @for (number, ((_, class, _), values)) in graph.lines.iter().zip(&values).enumerate() {
-                        @if number == 0 { path class={ "area " (class) } d=(draw_area(history, values, top)) {} }
+                        @if number == 0 {
+                            path class={ "area " (class) } d=(draw_area(history, values, top)) {}
+                        }
                         path class=(class) d=(draw_steps(history, values, top)) {}
                     }
                     @if is_limit_drawn { path .limit d=(format!("M0 {:.0}H1000", compute_y(limit, top))) {} }
                 }
-                p .axis { @for at in [history.since, history.since.midpoint(history.until), history.until] { (render_time(at, "weekday")) } }
+                p .axis {
+                    @for at in [history.since, history.since.midpoint(history.until), history.until] {
+                        (render_time(at, "weekday"))
+                    }
+                }
             }
             ul .legend {
                 @for ((name, class, _), values) in graph.lines.iter().zip(&values) {
-                    li class={ "key " (class) } data-name=(name) data-values=(list_values(graph.unit, history, values)) {
+                    li class={ "key " (class) } data-name=(name)
+                        data-values=(list_values(graph.unit, history, values)) {
                         (name) ": " (render_numbers(graph.unit, values))
                     }
                 }
-                @if limit > 0.0 { li .key .limit { "Limit: " b { (graph.unit.format(limit)) } @if !is_limit_drawn { ", far above" } } }
+                @if limit > 0.0 {
+                    li .key .limit {
+                        "Limit: "
+                        b { (graph.unit.format(limit)) }
+                        @if !is_limit_drawn { ", far above" }
+                    }
+                }
             }
         }
     }
@@ -292,7 +312,13 @@ fn render_numbers(unit: Unit, values: &[(u64, f64)]) -> Markup {
     let peak = if sum > 0.0 { peak } else { None };
     html! {
         @if let Some((at, highest)) = peak {
-            @if unit == Unit::Count { "total " b { (unit.format(sum)) } } @else { "mean " b { (unit.format(sum / values.len() as f64)) } }
+            @if unit == Unit::Count {
+                "total "
+                b { (unit.format(sum)) }
+            } @else {
+                "mean "
+                b { (unit.format(sum / values.len() as f64)) }
+            }
             ", highest " b { (unit.format(*highest)) } " on " (render_time(*at, "weekday"))
         } @else { "none" }
     }

@@ -169,7 +169,13 @@ fn render_addresses(addresses: &[Address]) -> Markup {
         @if !addresses.is_empty() {
             ul .addresses {
                 @for Address { text, url } in addresses.iter().take(MAX_ADDRESSES) {
-                    li { @if let Some(url) = url { a href=(url) target="_blank" rel="noreferrer" { (text) } } @else { (text) } }
+                    li {
+                        @if let Some(url) = url {
+                            a href=(url) target="_blank" rel="noreferrer" { (text) }
+                        } @else {
+                            (text)
+                        }
+                    }
                 }
                 @if addresses.len() > MAX_ADDRESSES { li .muted { "and more" } }
             }

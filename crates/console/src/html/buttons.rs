@@ -84,7 +84,8 @@ pub(crate) fn render_rollback(service: &str, version: u64) -> Markup {
 
 pub(crate) fn render_scale(service: &str, replicas: u32) -> Markup {
     html! {
-        form method="post" action="scale" data-confirm={ "Change the number of tasks of " (service) " from " (replicas) " to {replicas}?" } {
+        form method="post" action="scale"
+            data-confirm={ "Change the number of tasks of " (service) " from " (replicas) " to {replicas}?" } {
             input type="hidden" name="name" value=(service);
             label { "Tasks " input type="number" name="replicas" min="0" required value=(replicas); }
             button { "Scale" }
@@ -104,10 +105,16 @@ pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
             ),
         ),
     ];
+    let other_choices = choices.iter().filter(|(availability, ..)| *availability != current);
     html! {
         @if current != "active" { (render_activate(node)) }
-        @for (availability, label, question) in choices.iter().filter(|(availability, ..)| *availability != current) {
-            (render_button("set-availability", &[("name", node), ("availability", availability)], label, question))
+        @for (availability, label, question) in other_choices {
+            (render_button(
+                "set-availability",
+                &[("name", node), ("availability", availability)],
+                label,
+                question,
+            ))
         }
     }
 }

@@ -38,7 +38,9 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 (render_title(view))
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
-                @for script in ["console.js", view.script.unwrap_or("graphs.js")] { script defer src=(link_asset(script)) {} }
+                @for script in ["console.js", view.script.unwrap_or("graphs.js")] {
+                    script defer src=(link_asset(script)) {}
+                }
             }
             body data-live[!view.section.is_empty() && view.script.is_none()] {
                 a .skip href="#main" { "Skip to the content" }
@@ -49,13 +51,17 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 dialog #confirm aria-labelledby="question" {
                     form method="dialog" {
                         p #question {}
-                        label #proof hidden { span {} input autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                        label #proof hidden {
+                            span {}
+                            input autocomplete="off" autocapitalize="off" spellcheck="false";
+                        }
                         div .actions { button autofocus { "Cancel" } button .primary value="yes" {} }
                     }
                 }
                 dialog #finder aria-label="Find" {
                     form .spread method="dialog" {
-                        input #wanted type="text" aria-label="Find" placeholder="Stack, service, host name, node, volume…" enterkeyhint="go"
+                        input #wanted type="text" aria-label="Find"
+                            placeholder="Stack, service, host name, node, volume…" enterkeyhint="go"
                             autocomplete="off" autocapitalize="off" spellcheck="false";
                         button { "Close" }
                     }
@@ -88,7 +94,9 @@ fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
             a .brand href="./" { img src=(link_asset("icon.svg")) alt="" width="26" height="26"; "Wharf" }
             @if !sections.is_empty() {
                 button #open-finder type="button" aria-keyshortcuts="/ Control+K" {
-                    svg viewBox="0 0 18 18" aria-hidden="true" { path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {} }
+                    svg viewBox="0 0 18 18" aria-hidden="true" {
+                        path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {}
+                    }
                     "Find" kbd aria-hidden="true" { "/" }
                 }
                 button #open-menu type="button" aria-expanded="false" aria-controls="menu" { "Menu" }

@@ -30,7 +30,9 @@ pub(crate) fn link_service(name: &str) -> Markup {
 }
 
 pub(crate) fn link_services<'a>(names: impl IntoIterator<Item = &'a String>) -> Markup {
-    html! { @for (index, name) in names.into_iter().enumerate() { @if index > 0 { ", " } (link_service(name)) } }
+    html! {
+        @for (index, name) in names.into_iter().enumerate() { @if index > 0 { ", " } (link_service(name)) }
+    }
 }
 
 pub(crate) fn link_node(name: &str) -> Markup {
@@ -139,8 +141,23 @@ pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {
         command: "wharf get tasks --all",
     };
     table.render_first(50, tasks, |task| {
-        let logs = html! { a href=(link("logs", "of", &task.id)) aria-label={ "Logs of the ended task " (task.name) } { "Logs" } };
-        (task.id.clone(), cells![task.name, render_task_state(task), task.message, link_node(&task.node), task.template, render_age(task.since), logs])
+        let logs = html! {
+            a href=(link("logs", "of", &task.id)) aria-label={ "Logs of the ended task " (task.name) } {
+                "Logs"
+            }
+        };
+        (
+            task.id.clone(),
+            cells![
+                task.name,
+                render_task_state(task),
+                task.message,
+                link_node(&task.node),
+                task.template,
+                render_age(task.since),
+                logs
+            ],
+        )
     })
 }
 

@@ -37,9 +37,18 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
         @if !groups.is_empty() {
             section #problems aria-label="Problems" {
                 @for group in &groups {
-                    @if let [root] = group[..] { (render_single(root, rights)) } @else { (render_group(group, rights)) }
+                    @if let [root] = group[..] {
+                        (render_single(root, rights))
+                    } @else {
+                        (render_group(group, rights))
+                    }
                 }
-                @if roots.len() > MAX_PROBLEMS { p .muted { "And " (roots.len() - MAX_PROBLEMS) " more. To see all: " (render_command("wharf status")) } }
+                @if roots.len() > MAX_PROBLEMS {
+                    p .muted {
+                        "And " (roots.len() - MAX_PROBLEMS) " more. To see all: "
+                        (render_command("wharf status"))
+                    }
+                }
             }
         }
     }
@@ -56,7 +65,9 @@ fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
             p .reason { (problem.reason) }
             (render_details(problem))
             (render_consequences(consequences))
-            div .actions { @for remedy in &problem.remedies { (choose_control(problem, remedy, rights).render()) } }
+            div .actions {
+                @for remedy in &problem.remedies { (choose_control(problem, remedy, rights).render()) }
+            }
             (render_circumstances(problem, rights))
         }
     }
@@ -82,7 +93,10 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                     div .actions {
                         @for remedy in &problem.remedies {
                             @match choose_control(problem, remedy, rights) {
-                                RemedyControl::Explained(text, button) => div title=(text.trim_end_matches(':')) { (button) },
+                                RemedyControl::Explained(text, button) => div
+                                    title=(text.trim_end_matches(':')) {
+                                    (button)
+                                },
                                 RemedyControl::Advice(_) if is_common(remedy) => {},
                                 offer => (offer.render()),
                             }
@@ -91,7 +105,9 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                 }
             }
             @for remedy in first.remedies.iter().filter(|remedy| is_common(remedy)) {
-                @if let RemedyControl::Advice(advice) = choose_control(first, remedy, rights) { p .muted .more { (advice) } }
+                @if let RemedyControl::Advice(advice) = choose_control(first, remedy, rights) {
+                    p .muted .more { (advice) }
+                }
             }
         }
     }
@@ -147,9 +163,14 @@ fn render_consequences(consequences: &[&Problem]) -> Markup {
         @if !consequences.is_empty() {
             ul aria-label="Consequences" {
                 @for problem in consequences.iter().take(MAX_CONSEQUENCES) {
-                    li data-key=(problem.id) { span .muted { "Causes: " } (link_subject(problem)) ": " (problem.reason) }
+                    li data-key=(problem.id) {
+                        span .muted { "Causes: " }
+                        (link_subject(problem)) ": " (problem.reason)
+                    }
                 }
-                @if consequences.len() > MAX_CONSEQUENCES { li { "And " (consequences.len() - MAX_CONSEQUENCES) " more." } }
+                @if consequences.len() > MAX_CONSEQUENCES {
+                    li { "And " (consequences.len() - MAX_CONSEQUENCES) " more." }
+                }
             }
         }
     }
@@ -169,9 +190,15 @@ fn render_circumstances(problem: &Problem, rights: &Rights) -> Markup {
                 code { (problem.id) }
                 @if problem.since > 0 { " · began " (render_age(problem.since)) }
                 @if !problem.planned.is_empty() { " · planned work: " (problem.planned) }
-                @if problem.silenced_until > 0 { " · " a href="notifications" { "silenced" } " until " (render_time(problem.silenced_until, "full")) }
+                @if problem.silenced_until > 0 {
+                    " · "
+                    a href="notifications" { "silenced" }
+                    " until " (render_time(problem.silenced_until, "full"))
+                }
             }
-            @if problem.silenced_until == 0 && may_silence(rights, &problem.stack) { (buttons::render_silence(&problem.id, &problem.stack)) }
+            @if problem.silenced_until == 0 && may_silence(rights, &problem.stack) {
+                (buttons::render_silence(&problem.id, &problem.stack))
+            }
         }
     }
 }

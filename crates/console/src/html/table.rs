@@ -140,7 +140,9 @@ impl Table<'_> {
                         tbody {
                             @for (key, cells) in rows {
                                 tr data-key=(key) {
-                                    @for (cell, column) in cells.iter().zip(self.columns) { td class=[column.class()] data-label=[column.label()] { (cell) } }
+                                    @for (cell, column) in cells.iter().zip(self.columns) {
+                                        td class=[column.class()] data-label=[column.label()] { (cell) }
+                                    }
                                 }
                             }
                         }
@@ -148,7 +150,10 @@ impl Table<'_> {
                 }
             }
             @if total > rows.len() {
-                p .muted .more { "These are " (rows.len()) " of " (total) " " (self.name) ". For all: " (super::render_command(self.command)) }
+                p .muted .more {
+                    "These are " (rows.len()) " of " (total) " " (self.name) ". For all: "
+                    (super::render_command(self.command))
+                }
             }
         }
     }

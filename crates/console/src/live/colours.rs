@@ -53,7 +53,13 @@ impl TextStyle {
         if self.is_bold {
             classes.push("bold");
         }
-        html! { @if classes.is_empty() || text.is_empty() { (text) } @else { span class=(classes.join(" ")) { (text) } } }
+        html! {
+            @if classes.is_empty() || text.is_empty() {
+                (text)
+            } @else {
+                span class=(classes.join(" ")) { (text) }
+            }
+        }
     }
 }
 

@@ -204,7 +204,11 @@ async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> 
             },
             _ = sends.tick(), if !lines.is_empty() => None,
         };
-        let batch = html! { div #lines data-append { @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) } } };
+        let batch = html! {
+            div #lines data-append {
+                @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) }
+            }
+        };
         output.send(batch).await;
         if let Some(result) = end {
             return result;
@@ -227,7 +231,12 @@ fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
             @if search.is_empty() && shown.len() == text.len() {
                 span { (render_coloured(&String::from_utf8_lossy(&entry.line))) }
             } @else {
-                span { (before) @if found.is_some() { mark { (marked) } } (after) @if shown.len() < text.len() { "…" } }
+                span {
+                    (before)
+                    @if found.is_some() { mark { (marked) } }
+                    (after)
+                    @if shown.len() < text.len() { "…" }
+                }
             }
         }
     }

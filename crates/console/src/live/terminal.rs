@@ -110,7 +110,8 @@ impl Terminal {
         };
         html! {
             @if !scrolled.is_empty() { div #history data-append { @for row in scrolled { (row) } } }
-            div #screen data-application-cursor[screen.application_cursor()] data-bracketed-paste[screen.bracketed_paste()] {
+            div #screen data-application-cursor[screen.application_cursor()]
+                data-bracketed-paste[screen.bracketed_paste()] {
                 @for row in 0..rows.get() { (render_row(screen, row, find_cursor(row))) }
             }
         }
@@ -190,7 +191,10 @@ fn render_row(screen: &Screen, row: u16, cursor: Option<u16>) -> Markup {
         div {
             @for (style, text) in &runs {
                 @if *style == Style::default() { (text) } @else {
-                    span class=(style.classes.trim_end()) data-colour=[&style.colour] data-background=[&style.background] { (text) }
+                    span class=(style.classes.trim_end()) data-colour=[&style.colour]
+                        data-background=[&style.background] {
+                        (text)
+                    }
                 }
             }
         }

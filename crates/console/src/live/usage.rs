@@ -108,7 +108,10 @@ fn render_reading(task: &str, usage: &Usage, loads: &VecDeque<u64>) -> Markup {
         span id={ "usage-" (task) } .usage {
             svg viewBox="0 0 62 20" aria-hidden="true" { polyline points=(points) {} }
             span { @if let Some(load) = loads.back() { (load / 10) "." (load % 10) " %" } }
-            span { (format_size(usage.memory)) @if usage.memory_limit > 0 { span .muted { " of " (format_size(usage.memory_limit)) } } }
+            span {
+                (format_size(usage.memory))
+                @if usage.memory_limit > 0 { span .muted { " of " (format_size(usage.memory_limit)) } }
+            }
         }
     }
 }

@@ -67,15 +67,28 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
         let joined = groups.iter().filter(|group| account.groups.contains(&group.name));
         let roles: BTreeSet<&str> =
             account.roles.iter().chain(joined.flat_map(list_group_roles)).map(String::as_str).collect();
-        let roles = html! { code { (Vec::from_iter(roles).join(", ")) } @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) } };
+        let roles = html! {
+            code { (Vec::from_iter(roles).join(", ")) }
+            @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) }
+        };
         let question = format!("Remove {}? Its access ends at once.", record.name);
         let remove = html! {
-            @if record.name != visitor.name { (buttons::render_button("remove-user", &[("name", &record.name)], "Remove", &question)) }
+            @if record.name != visitor.name {
+                (buttons::render_button("remove-user", &[("name", &record.name)], "Remove", &question))
+            }
         };
         let expires = render_age(account.expires.unwrap_or_default());
         (
             record.name.clone(),
-            cells![name, account.kind, roles, account.groups.join(", "), expires, render_age(record.created), remove],
+            cells![
+                name,
+                account.kind,
+                roles,
+                account.groups.join(", "),
+                expires,
+                render_age(record.created),
+                remove
+            ],
         )
     });
     let form = render_form(&groups);
@@ -113,7 +126,10 @@ fn render_form(groups: &[AccessRecord]) -> Markup {
         details #add .adder {
             summary .button { "Add a user" }
             form .card .filter method="post" action="add-user" data-reset {
-                label .grow { "Name" input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                label .grow {
+                    "Name"
+                    input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false";
+                }
                 label {
                     "Role"
                     select name="role" {
@@ -121,9 +137,19 @@ fn render_form(groups: &[AccessRecord]) -> Markup {
                         @if !groups.is_empty() { option value="" { "only those of the group" } }
                     }
                 }
-                label .grow { "In the stacks" input name="stacks" placeholder="shop, team-a-*" autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                label .grow {
+                    "In the stacks"
+                    input name="stacks" placeholder="shop, team-a-*" autocomplete="off" autocapitalize="off"
+                        spellcheck="false";
+                }
                 @if !groups.is_empty() {
-                    label { "Group" select name="group" { option value="" { "none" } @for group in groups { option { (group.name) } } } }
+                    label {
+                        "Group"
+                        select name="group" {
+                            option value="" { "none" }
+                            @for group in groups { option { (group.name) } }
+                        }
+                    }
                 }
                 button .primary { "Add" }
             }
@@ -136,7 +162,11 @@ pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup 
     html! {
         div #invitation role="status" {
             div .card .problem .good {
-                p { strong { (name) " is added." } " Pass this code on. It is shown only now, and works once, until " (render_time(expires, "full")) "." }
+                p {
+                    strong { (name) " is added." }
+                    " Pass this code on. It is shown only now, and works once, until "
+                    (render_time(expires, "full")) "."
+                }
                 p { (render_command(code)) }
                 p .muted { (name) " logs in with it by: " (render_command("wharf auth login")) }
             }
@@ -154,7 +184,10 @@ fn render_audit_row(entry: &AuditEntry) -> Row {
         Some(AuditResult::Done | AuditResult::Allowed) => Tone::Good,
         _ => Tone::Bad,
     };
-    let result = html! { (render_state(tone, &entry.result)) @if entry.count > 1 { small { (entry.count) " times" } } };
+    let result = html! {
+        (render_state(tone, &entry.result))
+        @if entry.count > 1 { small { (entry.count) " times" } }
+    };
     let cells = cells![
         render_time(time.unwrap_or_default(), "full"),
         user,
@@ -201,7 +234,10 @@ pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View
             button { "Filter" }
         }
         section #list aria-label="Entries" { (list) }
-        (render_commands(&[("Read more", "wharf audit --since 24h"), ("Send it to a server", "wharf audit server URL")]))
+        (render_commands(&[
+            ("Read more", "wharf audit --since 24h"),
+            ("Send it to a server", "wharf audit server URL"),
+        ]))
     };
     Ok(View::new("Audit log", "audit", content))
 }

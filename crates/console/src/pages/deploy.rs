@@ -57,7 +57,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let editor = match &project {
         Some(project) => open_project(project, stack, query.get("file"))?,
         None => EditorContent {
-            head: html! { label .grow { "Stack name (default: from the file)" input name="stack" value=(stack) autocomplete="off"; } },
+            head: html! {
+                label .grow {
+                    "Stack name (default: from the file)"
+                    input name="stack" value=(stack) autocomplete="off";
+                }
+            },
             variables: Some(String::new()),
             is_checked: true,
             is_yaml: true,
@@ -77,7 +82,13 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let content = html! {
         (render_heading(&title, &format!("{summary} Nothing changes until you apply its plan.")))
         @if source.is_some() {
-            div .card .problem .warning { p { "This stack follows " a href=(link("source", "name", stack)) { "a repository" } ". A later commit replaces what you change here." } }
+            div .card .problem .warning {
+                p {
+                    "This stack follows "
+                    a href=(link("source", "name", stack)) { "a repository" }
+                    ". A later commit replaces what you change here."
+                }
+            }
         }
         @if !rolled_back.is_empty() {
             div #rolled-back .card .problem .warning {
@@ -89,11 +100,15 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         form #deploy method="post" action="plan" autocomplete="off" data-checked[editor.is_checked] {
             div .source {
-                div .filter { (editor.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
+                div .filter {
+                    (editor.head)
+                    label .button .file { "Open a file" input #open .unseen type="file"; }
+                }
                 div .editor {
                     div .sheet {
                         div #coloured aria-hidden="true" data-yaml[editor.is_yaml] {}
-                        textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) spellcheck="false"
+                        textarea #file name="file" aria-label="Text of the file" aria-describedby="findings"
+                            placeholder=(EXAMPLE) spellcheck="false"
                             autocapitalize="off" required { "\n" (editor.text) }
                     }
                 }
@@ -108,7 +123,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                     }
                     @for (name, value) in &editor.environment {
                         input type="hidden" name="variable" value=(name);
-                        label { (name) ", from the shell of wharf apply" textarea name="value" rows="1" spellcheck="false" autocapitalize="off" { "\n" (value) } }
+                        label {
+                            (name) ", from the shell of wharf apply"
+                            textarea name="value" rows="1" spellcheck="false" autocapitalize="off" {
+                                "\n" (value)
+                            }
+                        }
                     }
                 }
                 div .actions { button .primary { "Show the plan" } }
@@ -153,6 +173,9 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Edit
         .collect();
     // Compose files come first.
     files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
+    let link_file = |file: &str| {
+        format!("{}&{}", link("deploy", "stack", stack), link("", "file", file).trim_start_matches('?'))
+    };
     let head = html! {
         input type="hidden" name="stack" value=(stack);
         input type="hidden" name="opened" value=(read_clock());
@@ -163,7 +186,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Edit
                 summary { (path) }
                 ul {
                     @for other in files.iter().take(MAX_FILES) {
-                        li { a href={ (link("deploy", "stack", stack)) "&" (link("", "file", other).trim_start_matches('?')) } { (other) } }
+                        li { a href=(link_file(other)) { (other) } }
                     }
                 }
             }
@@ -192,7 +215,10 @@ pub(crate) fn render_findings(findings: &[Finding]) -> Markup {
                 div class={ "card problem " (tone.name()) } {
                     p {
                         @if finding.line > 0 {
-                            button type="button" data-line=(finding.line) data-column=(finding.column) { "Line " (finding.line) } " "
+                            button type="button" data-line=(finding.line) data-column=(finding.column) {
+                                "Line " (finding.line)
+                            }
+                            " "
                         }
                         strong { @if finding.is_error { "error: " } @else { "warning: " } } (finding.message)
                     }
@@ -220,7 +246,9 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
             input type="hidden" name="version" value=(plan.version);
             input type="hidden" name="fingerprint" value=(fingerprint);
             @if has_changes(plan) {
-                div .actions { button .primary formaction="apply" data-confirm=[question] { "Apply this plan" } }
+                div .actions {
+                    button .primary formaction="apply" data-confirm=[question] { "Apply this plan" }
+                }
             } @else {
                 p { "Nothing changes for the services." }
                 div .actions { button formaction="apply" { "Store the file" } }
@@ -237,6 +265,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         "unchanged" => Tone::Quiet,
         _ => Tone::Busy,
     };
+    let remarks = || plan.notes.iter().filter(|note| !note.is_warning);
     html! {
         ul .card .changes {
             @for change in &plan.changes {
@@ -244,20 +273,41 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                     (render_state(judge(&change.action), &change.action)) " " strong { (change.service) }
                     @if change.tasks > 0 { span .muted { " " (count(change.tasks, "task")) } }
                     @if matches!(&*change.action, "update" | "scale") {
-                        ul .differences { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
+                        ul .differences {
+                            @for difference in &change.differences {
+                                li { (difference.replace(" -> ", " → ")) }
+                            }
+                        }
                     }
-                    @for note in plan.notes.iter().filter(|note| note.service == change.service && !note.is_warning) { small { "Note: " (note.text) } }
+                    @for note in remarks().filter(|note| note.service == change.service) {
+                        small { "Note: " (note.text) }
+                    }
                 }
             }
-            @for object in &plan.objects { li { (render_state(judge(&object.action), &object.action)) " " (object.kind) " " strong { (object.name) } } }
+            @for object in &plan.objects {
+                li {
+                    (render_state(judge(&object.action), &object.action)) " " (object.kind) " "
+                    strong { (object.name) }
+                }
+            }
         }
         @for warning in plan.notes.iter().filter(|note| note.is_warning) {
-            div .card .problem .warning { p { strong { "Warning on " (warning.service) } } p .reason { (warning.text) } }
+            div .card .problem .warning {
+                p { strong { "Warning on " (warning.service) } }
+                p .reason { (warning.text) }
+            }
         }
         @for failure in &plan.unplaced {
-            @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
-            @if failure.is_wait() { p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) } } @else {
-                div .card .problem .warning { p { strong { "No node for " (tasks) " of " (failure.service) } } p .reason { (failure.reason) } }
+            @let tasks = if failure.tasks == 0 { "any task".to_owned() }
+            else { count(failure.tasks, "task") }
+            ;
+            @if failure.is_wait() {
+                p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) }
+            } @else {
+                div .card .problem .warning {
+                    p { strong { "No node for " (tasks) " of " (failure.service) } }
+                    p .reason { (failure.reason) }
+                }
             }
         }
         @if !plan.placements.is_empty() { h3 { "Nodes of the new tasks" } (render_placements(plan)) }

@@ -64,7 +64,10 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
 fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
     let last = match job.runs.last() {
         Some(run) => {
-            html! { (render_result(run)) " " (render_age(run.since)) @if !run.message.is_empty() { small { (run.message) } } }
+            html! {
+                (render_result(run)) " " (render_age(run.since))
+                @if !run.message.is_empty() { small { (run.message) } }
+            }
         }
         None if job.has_runs() => html! { span .muted { "none yet" } },
         None => {
@@ -75,11 +78,15 @@ fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
     let earlier = html! {
         span .runs {
             @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
-                span class={ "state " (judge_run(run).name()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
+                span class={ "state " (judge_run(run).name()) } role="img" aria-label=(run.state)
+                    title={ "Run " (run.number) ": " (run.state) } {}
             }
         }
     };
-    let next = html! { (render_next_run(job)) @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } } };
+    let next = html! {
+        (render_next_run(job))
+        @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } }
+    };
     let may_run = rights.allows(Action::Restart, &job.stack) && job.parameters().is_empty();
     let run = html! { @if may_run { (buttons::render_run(&job.name)) } };
     (
@@ -99,7 +106,9 @@ fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
         let actions = html! {
             @if volume::may_change(found, rights) {
                 @if found.last_backup.is_some() {
-                    a href=(link("volume", "name", &found.name)) aria-label={ "Restore " (found.name) } { "Restore…" }
+                    a href=(link("volume", "name", &found.name)) aria-label={ "Restore " (found.name) } {
+                        "Restore…"
+                    }
                 }
                 (volume::render_backup_button(found))
             }
@@ -118,7 +127,8 @@ fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
 pub(super) fn render_schedule(schedule: Option<&Schedule>) -> Markup {
     html! {
         @if let Some(schedule) = schedule {
-            code .whole { (schedule.cron) } " " span .muted { @if schedule.time_zone.is_empty() { "UTC" } @else { (schedule.time_zone) } }
+            code .whole { (schedule.cron) } " "
+            span .muted { @if schedule.time_zone.is_empty() { "UTC" } @else { (schedule.time_zone) } }
         }
     }
 }
@@ -154,7 +164,10 @@ pub(super) fn render_runs(job: &Service) -> Markup {
         command: "wharf describe job NAME",
     };
     table.render(&Vec::from_iter(job.runs.iter().rev()), |run| {
-        let has_ended = !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped | ExecutionState::Waiting));
+        let has_ended = !matches!(
+            run.state(),
+            Some(ExecutionState::Running | ExecutionState::Skipped | ExecutionState::Waiting)
+        );
         let took = match run.since.saturating_sub(run.started) / 1000 {
             _ if !has_ended => String::new(),
             seconds @ 0..120 => format!("{seconds} s"),
@@ -165,8 +178,15 @@ pub(super) fn render_runs(job: &Service) -> Markup {
             render_time(run.started, "full"),
             html! { (render_result(run)) @if !run.message.is_empty() { small { (run.message) } } },
             took,
-            html! { (if run.due == 0 { "a user" } else { "its schedule" }) @if !run.values.is_empty() { small { (format_values(run)) } } },
-            html! { @if !task.is_empty() { a href=(link("logs", "of", task)) aria-label={ "Logs of run " (run.number) } { "Logs" } } },
+            html! {
+                (if run.due == 0 { "a user" } else { "its schedule" })
+                @if !run.values.is_empty() { small { (format_values(run)) } }
+            },
+            html! {
+                @if !task.is_empty() {
+                    a href=(link("logs", "of", task)) aria-label={ "Logs of run " (run.number) } { "Logs" }
+                }
+            },
         ];
         (run.number.to_string(), cells)
     })

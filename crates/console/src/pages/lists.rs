@@ -55,7 +55,11 @@ pub(super) fn render_list<T>(
 
 pub(super) fn create_view(page: &Page, filter: &str, list: &Markup) -> View {
     let Page { title, summary, commands, .. } = page;
-    let content = html! { (render_list_heading(title, summary, filter)) section #list aria-label=(title) { (list) } (render_commands(commands)) };
+    let content = html! {
+        (render_list_heading(title, summary, filter))
+        section #list aria-label=(title) { (list) }
+        (render_commands(commands))
+    };
     View {
         watches: page.kinds.iter().copied().map(list_request).collect(),
         ..View::new(title, page.address, content)

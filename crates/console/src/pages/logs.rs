@@ -54,15 +54,25 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     };
     let content = html! {
         header #heading {
-            div { h1 { "Logs" } p .muted { "The last " (MAX_LINES) " lines that match, of up to " (MAX_SOURCES) " services." } }
-            @if !selected.is_empty() { div .actions { a .button href={ "logs.txt?" (fields.encode()) } download { "Download" } } }
+            div {
+                h1 { "Logs" }
+                p .muted { "The last " (MAX_LINES) " lines that match, of up to " (MAX_SOURCES) " services." }
+            }
+            @if !selected.is_empty() {
+                div .actions { a .button href={ "logs.txt?" (fields.encode()) } download { "Download" } }
+            }
         }
         form #filter .filter action="logs" role="search" {
             details .picker open[selected.is_empty()] {
                 summary { (summary) }
                 fieldset {
                     legend .unseen { "Services" }
-                    @for (value, label) in &choices { label { input type="checkbox" name="of" value=(value) checked[selected.contains(value)]; (label) } }
+                    @for (value, label) in &choices {
+                        label {
+                            input type="checkbox" name="of" value=(value) checked[selected.contains(value)];
+                            (label)
+                        }
+                    }
                     @if choices.is_empty() { p .muted { "There are no services that you may see." } }
                 }
             }
@@ -70,19 +80,29 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
             label {
                 "Time"
                 select name="range" {
-                    @for (value, label, _) in RANGES { option value=(value) selected[value == fields.get("range")] { (label) } }
+                    @for (value, label, _) in RANGES {
+                        option value=(value) selected[value == fields.get("range")] { (label) }
+                    }
                 }
             }
             // Browsers send local times without their zone, so the script converts them.
             @for (name, label) in [("since", "From"), ("until", "To")] {
-                label .between hidden { (label) input type="datetime-local" step="1" data-for=(name); input type="hidden" name=(name) value=(fields.get(name)); }
+                label .between hidden {
+                    (label)
+                    input type="datetime-local" step="1" data-for=(name);
+                    input type="hidden" name=(name) value=(fields.get(name));
+                }
             }
-            label .option { input type="checkbox" name="all" checked[!fields.get("all").is_empty()]; "Also removed tasks" }
+            label .option {
+                input type="checkbox" name="all" checked[!fields.get("all").is_empty()];
+                "Also removed tasks"
+            }
             button .primary { "Show" }
         }
         @if !selected.is_empty() {
             // A screen reader must not read each line of a busy log aloud.
-            div #lines .screen role="log" aria-live="off" aria-label="Log lines" tabindex="0" data-limit=(MAX_LINES) {}
+            div #lines .screen role="log" aria-live="off" aria-label="Log lines" tabindex="0"
+                data-limit=(MAX_LINES) {}
             p #log-state .muted .more role="status" { "Connecting…" }
         }
     };

@@ -39,7 +39,9 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     )?;
     let content = html! {
         (render_list_heading("Nodes", "Nodes run the containers. Controllers decide where.", filter))
-        section #nodes aria-label="Nodes" { (render_list(&nodes, &used, Some(&visitor.rights), Selection::Matching(filter))) }
+        section #nodes aria-label="Nodes" {
+            (render_list(&nodes, &used, Some(&visitor.rights), Selection::Matching(filter)))
+        }
         section #controllers { h2 { "Controllers" } (render_controllers(&controllers, filter)) }
         (render_commands(&[
             ("Add a node", "wharf token show --role agent"),
@@ -86,7 +88,10 @@ pub(super) fn render_list(
     };
     table.render_selected(selection, &nodes, |((tone, state), node)| {
         let [cpus, memory, disk] = render_use(node, used.get(&node.id));
-        let name = html! { (link_node(&node.name)) @if let Some(machine) = &node.description { small { (machine.address) } } };
+        let name = html! {
+            (link_node(&node.name))
+            @if let Some(machine) = &node.description { small { (machine.address) } }
+        };
         let actions = buttons::render_availability(&node.name, &node.availability);
         (node.id.clone(), cells![name, render_state(*tone, state), node.tasks, cpus, memory, disk, actions])
     })
@@ -99,7 +104,10 @@ fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
         node.description.as_ref().map_or((0, 0), |machine| (machine.nano_cpus, machine.memory));
     let render = |part: Option<u64>, reserved: u64, total: u64, format: fn(u64) -> String| {
         html! {
-            span .whole { strong { @if let Some(part) = part { (format(part)) } @else { "?" } } " of " (format(total)) }
+            span .whole {
+                strong { @if let Some(part) = part { (format(part)) } @else { "?" } }
+                " of " (format(total))
+            }
             @if let Some(part) = part { (render_bar(part, total, judge_use(part, total))) }
             @if reserved > 0 { small { (format(reserved)) " reserved" } }
         }
@@ -177,8 +185,16 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         events.iter().filter(|event| event.kind() == Some(Kind::Node) && event.name == node.name);
     let content = html! {
         header #heading {
-            div { h1 { (node.name) } p .muted { span role="status" { (render_state(tone, &state)) } " · joined " (render_age(node.joined)) } }
-            @if visitor.rights.is_admin() { div .actions { (buttons::render_availability(&node.name, &node.availability)) } }
+            div {
+                h1 { (node.name) }
+                p .muted {
+                    span role="status" { (render_state(tone, &state)) }
+                    " · joined " (render_age(node.joined))
+                }
+            }
+            @if visitor.rights.is_admin() {
+                div .actions { (buttons::render_availability(&node.name, &node.availability)) }
+            }
         }
         (render_problems(&problems, &visitor.rights))
         dl #figures { @for (name, figure) in figures { div .card { dt { (name) } dd { (figure) } } } }

@@ -44,7 +44,11 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     // An older leader answers with the present problems.
     past.retain(|problem| problem.ended > 0);
     let content = html! {
-        (render_list_heading("Notifications", "Each target gets a message when a problem begins, and when it ends.", filter))
+        (render_list_heading(
+            "Notifications",
+            "Each target gets a message when a problem begins, and when it ends.",
+            filter,
+        ))
         @if let Some(targets) = &targets {
             section #targets { h2 { "Targets" } (render_target_form()) (render_targets(targets, filter)) }
         }
@@ -57,15 +61,21 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
             section #sent {
                 h2 { "Sent messages" }
                 (render_sent(targets, filter))
-                p .muted .more { "The cluster remembers the last " (MAX_SENT_MESSAGES) " of each target, without tests." }
+                p .muted .more {
+                    "The cluster remembers the last " (MAX_SENT_MESSAGES) " of each target, without tests."
+                }
             }
         }
         section #past {
             h2 { "Past problems" }
             (render_past(&past, filter))
-            p .muted .more { "The leader remembers the last " (MAX_PAST_PROBLEMS) ". A new leader begins with none." }
+            p .muted .more {
+                "The leader remembers the last " (MAX_PAST_PROBLEMS) ". A new leader begins with none."
+            }
         }
-        @if targets.is_some() { (render_commands(&[("Forms of URLs, and further options", "wharf notify add --help")])) }
+        @if targets.is_some() {
+            (render_commands(&[("Forms of URLs, and further options", "wharf notify add --help")]))
+        }
     };
     Ok(View::new("Notifications", "notifications", content))
 }
@@ -75,9 +85,22 @@ fn render_target_form() -> Markup {
         details #add-target .adder {
             summary .button { "Add a target" }
             form .card .filter method="post" action="add-target" data-reset {
-                label { "Name" input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label .grow { "URL" input name="url" required placeholder="ntfy://ntfy.example.org/ops" autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label { "Gets" select name="severity" { option value="warning" { "All problems" } option value="critical" { "Critical problems" } } }
+                label {
+                    "Name"
+                    input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false";
+                }
+                label .grow {
+                    "URL"
+                    input name="url" required placeholder="ntfy://ntfy.example.org/ops" autocomplete="off"
+                        autocapitalize="off" spellcheck="false";
+                }
+                label {
+                    "Gets"
+                    select name="severity" {
+                        option value="warning" { "All problems" }
+                        option value="critical" { "Critical problems" }
+                    }
+                }
                 button .primary { "Test and add" }
             }
         }
@@ -95,7 +118,8 @@ fn render_targets(targets: &[Target], filter: &str) -> Markup {
         let Target { name, failure, owner, .. } = target;
         let state = html! {
             @if failure.is_empty() { (render_state(Tone::Good, "ok")) } @else {
-                (render_state(Tone::Bad, "failing")) " " (render_age(target.failing_since)) small { (failure) }
+                (render_state(Tone::Bad, "failing")) " " (render_age(target.failing_since))
+                small { (failure) }
             }
             @if target.waiting > 0 { small { "Waiting messages: " (target.waiting) } }
         };
@@ -147,10 +171,27 @@ fn render_silence_form() -> Markup {
         details #add-silence .adder {
             summary .button { "Add a silence" }
             form .card .filter method="post" action="silence" data-reset {
-                label .grow { "Problem or kind" input name="problem" list="kinds" placeholder="any" autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label { "Stack" input name="stack" placeholder="any" autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label { "Node" input name="node" placeholder="any" autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label { "Duration" select name="hours" { @for (hours, label) in DURATIONS { option value=(hours) { (label) } } } }
+                label .grow {
+                    "Problem or kind"
+                    input name="problem" list="kinds" placeholder="any" autocomplete="off"
+                        autocapitalize="off" spellcheck="false";
+                }
+                label {
+                    "Stack"
+                    input name="stack" placeholder="any" autocomplete="off" autocapitalize="off"
+                        spellcheck="false";
+                }
+                label {
+                    "Node"
+                    input name="node" placeholder="any" autocomplete="off" autocapitalize="off"
+                        spellcheck="false";
+                }
+                label {
+                    "Duration"
+                    select name="hours" {
+                        @for (hours, label) in DURATIONS { option value=(hours) { (label) } }
+                    }
+                }
                 button .primary { "Silence" }
                 datalist #kinds { @for kind in Kind::ALL { option value=(kind.name()) {} } }
             }
@@ -166,12 +207,26 @@ fn render_silences(silences: &[Silence], rights: &Rights, filter: &str) -> Marku
         command: "wharf notify silences",
     };
     table.render_matching(filter, silences, |Silence { problem, stack, node, until, user }| {
-        let show = |name: &str| html! { @if name.is_empty() { span .muted { "any" } } @else { span .subject { (name) } } };
+        let show = |name: &str| {
+            html! {
+                @if name.is_empty() { span .muted { "any" } } @else { span .subject { (name) } }
+            }
+        };
         let fields = [("problem", problem.as_str()), ("stack", stack), ("node", node), ("hours", "0")];
         let end = html! {
-            @if may_silence(rights, stack) { (buttons::render_button("silence", &fields, "End", "Send messages about these problems again?")) }
+            @if may_silence(rights, stack) {
+                (buttons::render_button(
+                    "silence",
+                    &fields,
+                    "End",
+                    "Send messages about these problems again?",
+                ))
+            }
         };
-        (format!("{problem} {stack} {node}"), cells![show(problem), show(stack), show(node), render_age(*until), user, end])
+        (
+            format!("{problem} {stack} {node}"),
+            cells![show(problem), show(stack), show(node), render_age(*until), user, end],
+        )
     })
 }
 
@@ -185,11 +240,17 @@ fn render_past(problems: &[Problem], filter: &str) -> Markup {
     table.render_matching(filter, problems, |problem| {
         let title = html! {
             span .subject { (link_subject(problem)) }
-            small { (problem.reason) @if !problem.planned.is_empty() { " · planned work: " (problem.planned) } }
+            small {
+                (problem.reason)
+                @if !problem.planned.is_empty() { " · planned work: " (problem.planned) }
+            }
         };
         let lasted = format_duration(problem.ended.saturating_sub(problem.since));
         let severity = render_state(find_tone(problem), &problem.severity);
-        (format!("{} {}", problem.id, problem.ended), cells![title, severity, lasted, render_age(problem.ended)])
+        (
+            format!("{} {}", problem.id, problem.ended),
+            cells![title, severity, lasted, render_age(problem.ended)],
+        )
     })
 }
 

@@ -54,10 +54,14 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     };
     let list = table.render_matching(filter, &routes, |route| {
         let name = html! { a href=(link("route", "name", &route.name())) { (route.name()) } };
-        let address =
-            html! { @if route.urls.is_empty() { code { (route.rule) } } @else { (render_route_addresses(route)) } };
+        let address = html! {
+            @if route.urls.is_empty() { code { (route.rule) } } @else { (render_route_addresses(route)) }
+        };
         let (tone, state) = judge_route(route, &problems);
-        let state = html! { (render_state(tone, state)) @if !route.problem.is_empty() { small { (route.problem) } } };
+        let state = html! {
+            (render_state(tone, state))
+            @if !route.problem.is_empty() { small { (route.problem) } }
+        };
         let (service, tasks) = if route.service.is_empty() {
             Default::default()
         } else {
@@ -71,7 +75,10 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let content = html! {
         (render_list_heading("Routes", "The proxy of every node serves these host names.", filter))
         section #routes aria-label="Routes" { (list) }
-        section #certificates { h2 { "Certificates" } (render_certificates(&certificates, &visitor.rights, filter)) }
+        section #certificates {
+            h2 { "Certificates" }
+            (render_certificates(&certificates, &visitor.rights, filter))
+        }
         (render_commands(&[
             ("Trust internal names", "wharf certificate authority"),
             ("Show the settings of the proxies", "wharf proxy show"),
@@ -187,7 +194,10 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             }
         }
         @if !certificates.is_empty() {
-            section #certificates { h2 { "Certificates" } (render_certificates(&certificates, &visitor.rights, "")) }
+            section #certificates {
+                h2 { "Certificates" }
+                (render_certificates(&certificates, &visitor.rights, ""))
+            }
         }
     };
     let watch = GetRequest { stack: stack.to_owned(), by_owner: true, ..list_request(Kind::Service) };

@@ -32,7 +32,14 @@ pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -
         let question = format!("Remove the {kind} {name}? Its content is lost.");
         let mut cells = lists::render_cells(file);
         cells.push(html! {
-            @if may_remove { (buttons::render_button("remove-file", &[("kind", kind), ("name", name)], "Remove", &question)) }
+            @if may_remove {
+                (buttons::render_button(
+                    "remove-file",
+                    &[("kind", kind), ("name", name)],
+                    "Remove",
+                    &question,
+                ))
+            }
         });
         (file.key().into_owned(), cells)
     });
@@ -46,11 +53,24 @@ fn render_form() -> Markup {
         details #add .adder {
             summary .button { "Add a secret" }
             form .card .filter method="post" action="add-secret" data-reset {
-                label .grow { "Name" input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label .grow { "Stack that may use it (optional)" input name="stack" autocomplete="off" autocapitalize="off" spellcheck="false"; }
-                label .whole-row { "Value" textarea name="value" rows="3" required autocomplete="off" autocapitalize="off" spellcheck="false" {} }
+                label .grow {
+                    "Name"
+                    input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false";
+                }
+                label .grow {
+                    "Stack that may use it (optional)"
+                    input name="stack" autocomplete="off" autocapitalize="off" spellcheck="false";
+                }
+                label .whole-row {
+                    "Value"
+                    textarea name="value" rows="3" required autocomplete="off" autocapitalize="off"
+                        spellcheck="false" {}
+                }
                 button .primary { "Add" }
-                button formaction="replace-secret" data-confirm="Replace the value of {name}? The present one is lost." { "Replace an existing one" }
+                button formaction="replace-secret"
+                    data-confirm="Replace the value of {name}? The present one is lost." {
+                    "Replace an existing one"
+                }
             }
         }
     }

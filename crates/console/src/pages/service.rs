@@ -62,15 +62,24 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let content = html! {
         header #heading {
             div {
-                h1 { a href=(link("stack", "name", &service.owner)) { (service.owner) } (service.name.strip_prefix(&service.stack).unwrap_or_default()) }
+                h1 {
+                    a href=(link("stack", "name", &service.owner)) { (service.owner) }
+                    (service.name.strip_prefix(&service.stack).unwrap_or_default())
+                }
                 p .muted {
-                    span role="status" { (render_state(tone, state)) @if state != running { " · tasks: " (running) } }
+                    span role="status" {
+                        (render_state(tone, state))
+                        @if state != running { " · tasks: " (running) }
+                    }
                     " · version " (service.template)
                     @if service.schedule().is_some() { " · next run: " (jobs::render_next_run(&service)) }
                 }
                 (addresses)
             }
-            div .actions { a .button href=(link("logs", "of", &service.name)) { "Logs" } (render_actions(&service, rights)) }
+            div .actions {
+                a .button href=(link("logs", "of", &service.name)) { "Logs" }
+                (render_actions(&service, rights))
+            }
         }
         (render_problems(&problems, rights))
         (render_rollout(&service, rights))
@@ -78,9 +87,17 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         section #tasks {
             h2 { "Tasks" }
             (render_tasks(&current, rights))
-            @if !ended.is_empty() { details #ended { summary { "Earlier tasks (" (ended.len()) ")" } (render_ended_tasks(&ended)) } }
+            @if !ended.is_empty() {
+                details #ended {
+                    summary { "Earlier tasks (" (ended.len()) ")" }
+                    (render_ended_tasks(&ended))
+                }
+            }
         }
-        section #versions { h2 { "Versions" } (render_image_form(&service, rights)) (render_versions(&service, rights)) }
+        section #versions {
+            h2 { "Versions" }
+            (render_image_form(&service, rights)) (render_versions(&service, rights))
+        }
         (graphs)
         section #settings { h2 { "Settings" } (render_settings(&service, &routes)) }
         (render_events("Events", events.iter()))
@@ -102,7 +119,11 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let mode = service.spec.as_ref().and_then(|spec| spec.mode);
     html! {
         @if allows(Action::Restart) && service.parameters().is_empty() {
-            @if service.is_job() { (buttons::render_run(&service.name)) } @else { (buttons::render_restart(&service.name)) }
+            @if service.is_job() {
+                (buttons::render_run(&service.name))
+            } @else {
+                (buttons::render_restart(&service.name))
+            }
         }
         @if let Some(Mode::Replicated(mode)) = mode {
             @if allows(Action::Scale) { (buttons::render_scale(&service.name, mode.replicas)) }
@@ -123,7 +144,11 @@ fn render_image_form(service: &Service, rights: &Rights) -> Markup {
                 summary .button { "Change the image" }
                 form .card .filter method="post" action="set-image" data-confirm=(question) data-reset {
                     input type="hidden" name="name" value=(service.name);
-                    label .grow { "Image" input name="image" value=(strip_digest(&image)) required autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                    label .grow {
+                        "Image"
+                        input name="image" value=(strip_digest(&image)) required autocomplete="off"
+                            autocapitalize="off" spellcheck="false";
+                    }
                     button .primary { "Update" }
                 }
             }
@@ -140,16 +165,23 @@ pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
             div .card .rollout data-key={ "rollout " (service.id) } {
                 p {
                     (render_state(Tone::Busy, &service.name))
-                    @if rollout.canary { " tries version " (rollout.to) " as a canary beside version " (rollout.from) } @else {
+                    @if rollout.canary {
+                        " tries version " (rollout.to) " as a canary beside version " (rollout.from)
+                    } @else {
                         " is " (rollout.state) " from version " (rollout.from) " to " (rollout.to) ": "
                         (service.up_to_date) " of " (service.desired) " tasks are done"
                     }
-                    @for note in [&rollout.message, &service.waiting] { @if !note.is_empty() { small { (note) } } }
+                    @for note in [&rollout.message, &service.waiting] {
+                        @if !note.is_empty() { small { (note) } }
+                    }
                 }
                 @if !rollout.canary {
                     (render_bar(service.up_to_date.into(), service.desired.into(), None))
                 } @else if rights.allows(Action::Deploy, &service.stack) {
-                    div .actions { (buttons::render_promote(&service.name)) (buttons::render_rollback(&service.name, rollout.from)) }
+                    div .actions {
+                        (buttons::render_promote(&service.name))
+                        (buttons::render_rollback(&service.name, rollout.from))
+                    }
                 }
             }
         }
@@ -173,18 +205,31 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
     let newest_first: Vec<_> = service.history.iter().enumerate().rev().collect();
     table.render(&newest_first, |(index, version)| {
         let is_current = version.version == service.template;
-        let number = html! { span .narrow { "Version " } (version.version) @if is_current { " " span .tag { "current" } } };
+        let number = html! {
+            span .narrow { "Version " }
+            (version.version)
+            @if is_current { " " span .tag { "current" } }
+        };
         let previous = index.checked_sub(1).map(|before| &service.history[before]);
         let differences = html! {
             @match previous.map(|previous| compare_versions(&service.stack, previous, version)) {
                 None => span .muted { "The oldest version that is kept" },
                 Some(differences) => ul .differences {
-                    @for difference in differences { li { strong { (difference.setting) } " " (difference.change.replace(" -> ", " → ")) } }
+                    @for difference in differences {
+                        li { strong { (difference.setting) } " " (difference.change.replace(" -> ", " → ")) }
+                    }
                 },
             }
         };
-        let undo = html! { @if !is_current && rights.allows(Action::Deploy, &service.stack) { (buttons::render_rollback(&service.name, version.version)) } };
-        (version.version.to_string(), cells![number, differences, version.running, render_age(version.created), undo])
+        let undo = html! {
+            @if !is_current && rights.allows(Action::Deploy, &service.stack) {
+                (buttons::render_rollback(&service.name, version.version))
+            }
+        };
+        (
+            version.version.to_string(),
+            cells![number, differences, version.running, render_age(version.created), undo],
+        )
     })
 }
 
@@ -221,7 +266,12 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
             // Values are often passwords, and others may look at the screen.
             @if !environment.is_empty() {
                 dt { "environment" }
-                dd { details #environment { summary { "Show " (count(environment.len(), "variable")) } code { (environment.join("\n")) } } }
+                dd {
+                    details #environment {
+                        summary { "Show " (count(environment.len(), "variable")) }
+                        code { (environment.join("\n")) }
+                    }
+                }
             }
             dt { "Everything" }
             dd { (render_command(&format!("wharf inspect {}", service.name))) }

@@ -81,14 +81,24 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 }
                 p .muted {
                     span role="status" { (render_progress(&source, name)) }
-                    @if let Some(running) = &stack.running { " · runs " code { (running.short_commit()) } " of " (running.short_reference()) }
+                    @if let Some(running) = &stack.running {
+                        " · runs "
+                        code { (running.short_commit()) }
+                        " of " (running.short_reference())
+                    }
                 }
             }
-            @if may_deploy { div .actions { (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question)) } }
+            @if may_deploy {
+                div .actions {
+                    (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question))
+                }
+            }
         }
         (render_problems(&problems, &visitor.rights))
         // An unreadable repository only becomes a problem after a while. Until then, show the error here.
-        @if !source.error.is_empty() && problems.is_empty() { div #unreadable .card .problem .warning { p .reason { (source.error) } } }
+        @if !source.error.is_empty() && problems.is_empty() {
+            div #unreadable .card .problem .warning { p .reason { (source.error) } }
+        }
         @if let Some(waiting) = approvable {
             (render_loader("read-plan", name, &waiting.number.to_string()))
             div #plan data-keep { p .muted { "Reading the plan…" } }
@@ -105,7 +115,10 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             h2 { "Settings" }
             dl .card .facts {
                 (render_facts(&facts))
-                @if !source.deploy_key.is_empty() { dt { "Deploy key" } dd { (render_command(&source.deploy_key)) } }
+                @if !source.deploy_key.is_empty() {
+                    dt { "Deploy key" }
+                    dd { (render_command(&source.deploy_key)) }
+                }
             }
         }
         (render_commands(&[
@@ -189,9 +202,20 @@ fn render_commits(stack: &SourceStack) -> Markup {
     table.render(&deployments, |deployment| {
         let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
         let cells = cells![
-            html! { (render_commit(deployment)) @if is_running { " " span .tag { "running" } } small { (deployment.author) } },
-            html! { (render_result(deployment)) @if !deployment.message.is_empty() { small { (deployment.message) } } },
-            html! { @if !deployment.changes.is_empty() { ul .differences { @for change in &deployment.changes { li { (change) } } } } },
+            html! {
+                (render_commit(deployment))
+                @if is_running { " " span .tag { "running" } }
+                small { (deployment.author) }
+            },
+            html! {
+                (render_result(deployment))
+                @if !deployment.message.is_empty() { small { (deployment.message) } }
+            },
+            html! {
+                @if !deployment.changes.is_empty() {
+                    ul .differences { @for change in &deployment.changes { li { (change) } } }
+                }
+            },
             render_age(deployment.created),
         ];
         (deployment.number.to_string(), cells)

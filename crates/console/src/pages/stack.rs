@@ -47,8 +47,12 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let sources: Vec<_> = sources.iter().map(|source| (source, source.name.as_str())).collect();
     let content = html! {
         (render_list_heading("Stacks", "A stack is everything that one Compose file declares.", filter))
-        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter))) }
-        @if !sources.is_empty() { section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) } }
+        section #stacks aria-label="Stacks" {
+            (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter)))
+        }
+        @if !sources.is_empty() {
+            section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) }
+        }
     };
     let watches = vec![list_request(Kind::Service), list_request(Kind::Source)];
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
@@ -142,16 +146,21 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             div {
                 h1 { (name) }
                 p .muted {
-                    span role="status" { (render_state(tone, state)) } " · " (count(services.len(), "service"))
+                    span role="status" { (render_state(tone, state)) }
+                    " · " (count(services.len(), "service"))
                     @if let Some(stack) = declared { " · changed " (render_age(stack.updated)) }
-                    @if let Some(source) = &source { " · newest commit: " (source::render_progress(source, name)) }
+                    @if let Some(source) = &source {
+                        " · newest commit: " (source::render_progress(source, name))
+                    }
                 }
             }
             div .actions {
                 a .button href=(link("logs", "stack", name)) { "Logs" }
                 @if source.is_some() { a .button href=(link("source", "name", name)) { "Commits" } }
                 @if name != RUN_STACK {
-                    @if let Some(stack) = stacks.first() { (render_actions(stack, &services, source.as_ref(), &visitor.rights)) }
+                    @if let Some(stack) = stacks.first() {
+                        (render_actions(stack, &services, source.as_ref(), &visitor.rights))
+                    }
                 }
             }
         }
@@ -160,9 +169,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (render_events("Events", events.iter()))
-        @if declared.is_some() { (render_commands(&[("Get its files", &format!("wharf download {name}")), ("Change it with other files", "wharf apply -f FILE")])) }
+        @if declared.is_some() {
+            (render_commands(&[
+                ("Get its files", &format!("wharf download {name}")),
+                ("Change it with other files", "wharf apply -f FILE"),
+            ]))
+        }
         @else if services.iter().any(is_from_docker_compose) {
-            (render_commands(&[("Change it", &format!("docker compose -p {name} up -d")), ("Remove it", &format!("docker compose -p {name} down"))]))
+            (render_commands(&[
+                ("Change it", &format!("docker compose -p {name} up -d")),
+                ("Remove it", &format!("docker compose -p {name} down")),
+            ]))
         }
     };
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
@@ -192,7 +209,14 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
-        @if can(Switch::Start) { (buttons::render_button("start-stack", &[("name", name)], "Start", &format!("Start {name} again?"))) }
+        @if can(Switch::Start) {
+            (buttons::render_button(
+                "start-stack",
+                &[("name", name)],
+                "Start",
+                &format!("Start {name} again?"),
+            ))
+        }
         @if can(Switch::Stop) { (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop)) }
         @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove)) }
     }

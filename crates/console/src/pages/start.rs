@@ -60,7 +60,11 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_figures(&services, &nodes, &used))
         section #stacks {
             h2 { a href="stacks" { "Stacks" } }
-            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(visitor, &services, &problems, &addresses, ROWS)) }
+            @if services.is_empty() {
+                (render_first_steps(visitor, &nodes))
+            } @else {
+                (stack::render_list(visitor, &services, &problems, &addresses, ROWS))
+            }
         }
         section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, &used, None, ROWS)) }
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
@@ -175,7 +179,10 @@ fn render_first_steps(visitor: &Visitor, nodes: &[Node]) -> Markup {
             @if visitor.rights.check_anywhere(Action::Deploy).is_err() {
                 p { "There are no stacks that you may see." }
             } @else if nodes.is_empty() {
-                p { "Stacks need a node. This command shows how a machine joins: " (render_command("wharf token show --role agent")) }
+                p {
+                    "Stacks need a node. This command shows how a machine joins: "
+                    (render_command("wharf token show --role agent"))
+                }
             } @else {
                 p { "Nothing runs here yet. A stack starts with a Compose file." }
                 a .button .primary href="deploy" { "Deploy a stack" }

@@ -135,7 +135,9 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
         });
     let list = html! {
         (list)
-        @for (node, error) in &failures { p .muted .more { "The images of " (node) " are missing: " (error) } }
+        @for (node, error) in &failures {
+            p .muted .more { "The images of " (node) " are missing: " (error) }
+        }
         @if Instant::now() >= deadline { p .muted .more { "Some nodes have not answered yet." } }
     };
     Ok(create_view(&IMAGE_PAGE, filter, &list))
@@ -145,7 +147,13 @@ fn render_image_row(name: &str, image: &NodeImage, nodes: &BTreeSet<String>) -> 
     let title = html! { @if name.is_empty() { span .muted { "no name" } } @else { code { (name) } } };
     let short_digest: String = image.digest.trim_start_matches("sha256:").chars().take(12).collect();
     let digest = html! { code .whole { (short_digest) } };
-    let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
+    let nodes = html! {
+        @if nodes.len() > 5 {
+            (count(nodes.len(), "node"))
+        } @else {
+            @for node in nodes { (link_node(node)) " " }
+        }
+    };
     let state =
         if image.in_use { render_state(Tone::Good, "in use") } else { render_state(Tone::Quiet, "unused") };
     (format!("{name} {}", image.digest), cells![title, digest, format_size(image.size), nodes, state])

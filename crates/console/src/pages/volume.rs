@@ -49,7 +49,13 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
     let content = html! {
         header #heading {
-            div { h1 { (name) } p .muted { "Volume · created " (render_age(volume.created)) @if volume.removing { " · is being deleted" } } }
+            div {
+                h1 { (name) }
+                p .muted {
+                    "Volume · created " (render_age(volume.created))
+                    @if volume.removing { " · is being deleted" }
+                }
+            }
             @if may_change(&volume, rights) { div .actions { (render_actions(&volume)) } }
         }
         (render_problems(&problems, rights))
@@ -62,11 +68,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 @if !volume.moving_to.is_empty() { "moving to " (volume.moving_to) }
             }
             dt { "Used by" }
-            dd { (link_services(&volume.used_by)) @if volume.used_by.is_empty() { span .muted { "no service" } } }
+            dd {
+                (link_services(&volume.used_by))
+                @if volume.used_by.is_empty() { span .muted { "no service" } }
+            }
             @if let Some(policy) = policy {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }
-                @if let Some(schedule) = find_schedule(&volume) { dt { "Schedule" } dd { (render_schedule(Some(schedule))) } }
+                @if let Some(schedule) = find_schedule(&volume) {
+                    dt { "Schedule" }
+                    dd { (render_schedule(Some(schedule))) }
+                }
                 (render_backup_policy(policy))
             }
         }
@@ -100,7 +112,12 @@ fn render_actions(volume: &Volume) -> Markup {
             ))
         }
         @if volume.used_by.is_empty() && !volume.removing {
-            (buttons::render_final("remove-volume", name, "Delete", &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back.")))
+            (buttons::render_final(
+                "remove-volume",
+                name,
+                "Delete",
+                &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back."),
+            ))
         }
     }
 }
@@ -198,6 +215,9 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
         .filter(|(index, job)| job.kind != "backup" && is_last(*index, &job.volumes))
         .map(|(_, job)| job)
         .collect();
+    let may_cancel = |names: &[String]| {
+        volumes.iter().any(|volume| names.contains(&volume.name) && may_change(volume, rights))
+    };
     html! {
         @if !work.jobs.is_empty() || !ended.is_empty() {
             section #work aria-label="Work on volumes" {
@@ -206,10 +226,16 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                     div .card .rollout data-key=(job.id) {
                         div .spread {
                             p {
-                                (render_state(Tone::Busy, &job.kind)) " of " (names) ", began " (render_age(job.started))
-                                small { (job.step) @if job.total > 0 { " · " (format_size(job.bytes)) " of " (format_size(job.total)) } }
+                                (render_state(Tone::Busy, &job.kind)) " of " (names) ", began "
+                                (render_age(job.started))
+                                small {
+                                    (job.step)
+                                    @if job.total > 0 {
+                                        " · " (format_size(job.bytes)) " of " (format_size(job.total))
+                                    }
+                                }
                             }
-                            @if volumes.iter().any(|volume| job.volumes.contains(&volume.name) && may_change(volume, rights)) {
+                            @if may_cancel(&job.volumes) {
                                 (buttons::render_button(
                                     "volume-job",
                                     &[("name", &names), ("job", "cancel"), ("id", &job.id)],
@@ -222,9 +248,12 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                     }
                 }
                 @for job in ended {
-                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") } else { (Tone::Bad, "failed") };
+                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") }
+                    else { (Tone::Bad, "failed") }
+                    ;
                     p .card .rollout data-key={ "ended " (job.id) } {
-                        "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result)) " " (render_age(job.ended))
+                        "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result))
+                        " " (render_age(job.ended))
                         @if !job.failure.is_empty() { small { (job.failure) } }
                     }
                 }
@@ -286,11 +315,18 @@ pub(crate) fn render_copies(
         let question = format!("Delete snapshot {} of {name}? Its data is lost.", copy.id);
         let fields: [(&str, &str); 3] = [("name", name), ("job", "remove-snapshot"), ("id", &copy.id)];
         let actions = html! {
-            @if may_change { (render_restore("snapshot", &copy.id)) (buttons::render_button("volume-job", &fields, "Delete", &question)) }
+            @if may_change {
+                (render_restore("snapshot", &copy.id))
+                (buttons::render_button("volume-job", &fields, "Delete", &question))
+            }
         };
         (copy.id.clone(), cells![html! { code { (copy.id) } }, render_time(copy.created, "full"), actions])
     };
-    let render_failure = |status: &tonic::Status| html! { p .card .empty .reason { "The list cannot be read: " (status.message()) } };
+    let render_failure = |status: &tonic::Status| {
+        html! {
+            p .card .empty .reason { "The list cannot be read: " (status.message()) }
+        }
+    };
     html! {
         div #copies .stacked {
             section #backups {
@@ -303,7 +339,8 @@ pub(crate) fn render_copies(
             section #snapshots {
                 h2 { "Snapshots" }
                 @match snapshots {
-                    Ok(copies) => (snapshot_table.render(&Vec::from_iter(copies.iter().rev()), render_snapshot)),
+                    Ok(copies) =>
+                        (snapshot_table.render(&Vec::from_iter(copies.iter().rev()), render_snapshot)),
                     Err(status) => (render_failure(status)),
                 }
             }
