@@ -52,13 +52,20 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
     // Some commands continue without a cluster, so the failure of a login waits until they need the client.
     let mut login_failure = None;
     if options.context.is_none() && EnvironmentLogin::is_requested() && may_use_cluster(&cli.command) {
-        login_failure = Client::log_in(options).await.map(|opened| client.get_or_init(|| opened)).err();
+        match Client::log_in(options).await {
+            Ok(opened) => {
+                client.get_or_init(|| opened);
+            }
+            Err(failure) => login_failure = Some(failure),
+        }
     }
     // The client is created when a command first needs it, because some commands also work without a cluster.
     let open_client = || match client.get() {
         Some(client) => Ok(client),
         None => {
-            login_failure.clone().map_or(Ok(()), Err)?;
+            if let Some(failure) = &login_failure {
+                return Err(failure.clone());
+            }
             let opened = Client::open(cli.context.as_deref(), &cli.controller, call_timeout)?;
             Ok(client.get_or_init(|| opened))
         }

@@ -87,7 +87,7 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
 }
 
 async fn serve_connection(client: &Client, session: &RefCell<Session>, stream: TcpStream) {
-    // Keys of a shell must not wait for each other. Without this option, they are only slower.
+    // Send the keystrokes of a shell without delay. If this fails, they are only slower.
     let _ = stream.set_nodelay(true);
     let service = service_fn(async |request| Ok::<_, Infallible>(answer(client, session, request).await));
     // Browsers close connections at any time.

@@ -109,7 +109,10 @@ pub fn parse_target(client: Option<&Client>, name: &str) -> Result<ImageName> {
 /// registry refers to the context's registry if that has the image, and otherwise to the cluster's default
 /// one.
 async fn resolve_source(client: Option<&Client>, name: &str) -> Result<ImageName> {
-    let Some(client) = client.filter(|_| explicit_registry(name).is_none()) else { return parse_name(name) };
+    let client = match client {
+        Some(client) if explicit_registry(name).is_none() => client,
+        _ => return parse_name(name),
+    };
     match fetch_registries(client, name).await {
         Ok(registries) => parse_name(&registries.resolve_image(client, name).await?),
         // An image of the context's registry needs no cluster.

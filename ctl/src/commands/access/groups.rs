@@ -29,7 +29,10 @@ pub(crate) async fn run(client: &Client, command: GroupCommand) -> Result<()> {
             let groups = records::list(client, AccessKind::Group).await?;
             let accounts = records::list(client, AccessKind::Account).await?;
             records::print(&groups, args.output, &["NAME", "ROLES", "MEMBERS"], |group| {
-                let is_member = |record: &&AccessRecord| matches!(&record.value, Some(Value::Account(account)) if account.groups.contains(&group.name));
+                let is_member = |record: &&AccessRecord| match &record.value {
+                    Some(Value::Account(account)) => account.groups.contains(&group.name),
+                    _ => false,
+                };
                 let members: Vec<&str> =
                     accounts.iter().filter(is_member).map(|record| record.name.as_str()).collect();
                 vec![get_roles(group).join(", "), members.join(", ")]

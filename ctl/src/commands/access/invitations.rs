@@ -1,5 +1,8 @@
-//! `wharf user add`, `wharf user reset` and `wharf auth url`: what people need for their first login. This
-//! program chooses the secrets, and the cluster gets only their hashes.
+//! `wharf user add`, `wharf user reset` and `wharf auth url`: what people need for their first login.
+//!
+//! An invitation is a one-time code, which contains the cluster's URL, the id of the account, and a secret.
+//! This program generates the secret, and the cluster stores only its hash. With `--context-file`, this
+//! program also redeems the code itself, and writes a ready context for the user.
 
 use super::{records, users::find_user};
 use crate::{
@@ -58,7 +61,7 @@ pub(super) async fn reset_user(client: &Client, invitation: Invitation) -> Resul
     invite(client, record, user, invitation).await
 }
 
-/// Stores a user with a new id and a new code, and hands the code on.
+/// Stores a user with a new id and a new code. Prints the code, or redeems it for a context file.
 async fn invite(
     client: &Client,
     record: AccessRecord,
@@ -106,7 +109,7 @@ async fn write_context(client: &Client, name: &str, code: OneTimeCode, file: &Pa
     context.save(file).map_err(|error| Failure::failed(format_error(&error)))
 }
 
-/// Returns an account without id, secret and end.
+/// Returns an account with these roles. The caller adds its id, secret and expiry.
 pub(super) fn create_account(kind: AccountKind, given: GivenRoles) -> Account {
     let roles = given.roles.iter().map(ToString::to_string).collect();
     Account { kind: kind.to_string(), roles, groups: given.groups, ..Account::default() }
@@ -153,6 +156,8 @@ pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
         address.starts_with("localhost:")
             || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
     };
+    // The context's own addresses come first, such as DNS names. Loopback addresses are useless to others, so
+    // they are only kept if the controllers advertise nothing.
     let mut addresses = client.addresses();
     addresses
         .retain(|address| !advertised.contains(address) && (advertised.is_empty() || !is_loopback(address)));

@@ -1,4 +1,9 @@
 //! `wharf auth login`: gets a certificate for a new key, and saves both as a context.
+//!
+//! The user proves an identity with a one-time code, a token, or an identity token of an OpenID Connect
+//! provider. Codes and tokens contain the cluster's address. For a provider, the address comes from a URL, or
+//! from the current context, whose login is then repeated. A login never overwrites the context of an admin
+//! or of another cluster.
 
 use crate::{
     cli::AuthLogin,
@@ -50,6 +55,7 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
             "context {name} belongs to an admin; choose a name with --as"
         )));
     }
+    // Check that the settings can be written.
     contexts.update_settings(|_| ())?;
 
     let client = options.create_login_client(cluster);
@@ -74,9 +80,12 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
         Proof::Token(_) => Some(SavedLogin { account, provider: None }),
         Proof::IdentityToken(token) => Some(SavedLogin { account, provider: Some(token.provider) }),
     };
-    let end = saved
-        .as_ref()
-        .map(|_| format!(" until {}", humantime::format_rfc3339_seconds(logged_in.credentials.not_after())));
+    // The certificate of a code renews itself, so only other logins have an end to show.
+    let end = if saved.is_some() {
+        format!(" until {}", humantime::format_rfc3339_seconds(logged_in.credentials.not_after()))
+    } else {
+        String::new()
+    };
     contexts.update_settings(|settings| {
         settings.logins.remove(&name);
         settings.logins.extend(saved.map(|saved| (name.clone(), saved)));
@@ -87,12 +96,7 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
             settings.current = Some(name.clone());
         }
     })?;
-    print_line(&format!(
-        "logged in as {} ({}){}, in context {name}",
-        logged_in.account,
-        logged_in.roles,
-        end.unwrap_or_default()
-    ))
+    print_line(&format!("logged in as {} ({}){}, in context {name}", logged_in.account, logged_in.roles, end))
 }
 
 async fn read_request(contexts: &Contexts, context: Option<&str>, args: &AuthLogin) -> Result<Request> {
@@ -158,7 +162,13 @@ async fn fetch_identity_token(
     provider: Option<&str>,
     args: &AuthLogin,
 ) -> Result<Proof> {
-    let flow = args.device.then_some(Flow::Device).or(args.browser.then_some(Flow::Browser));
+    let flow = if args.device {
+        Some(Flow::Device)
+    } else if args.browser {
+        Some(Flow::Browser)
+    } else {
+        None
+    };
     if let (None, Some(tokens)) = (flow, JobTokens::find()) {
         return Ok(Proof::IdentityToken(tokens.fetch(client, provider).await?));
     }
@@ -177,11 +187,16 @@ async fn fetch_identity_token(
 /// Returns whether a login may use this name: it is free, or belongs to a user's context for the cluster of
 /// the login.
 fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Result<bool> {
-    let known = || Some(contexts.load(name).ok()?.credentials().ok()?.identity().clone());
-    let cluster = logged_in.map(|logged_in| &logged_in.credentials.identity().cluster);
-    Ok(!contexts.contains(name)?
-        || known()
-            .is_some_and(|known| known.role == Role::User && cluster.is_none_or(|id| *id == known.cluster)))
+    if !contexts.contains(name)? {
+        return Ok(true);
+    }
+    let Some(credentials) = contexts.load(name).ok().and_then(|context| context.credentials().ok()) else {
+        return Ok(false);
+    };
+    let existing = credentials.identity();
+    let is_same_cluster =
+        logged_in.is_none_or(|logged_in| logged_in.credentials.identity().cluster == existing.cluster);
+    Ok(existing.role == Role::User && is_same_cluster)
 }
 
 /// Returns the account's name, with a number if another context has it.
@@ -209,8 +224,8 @@ pub(super) fn name_context(account: &str) -> String {
 fn save(contexts: &Contexts, context: &ClientContext) -> Result<()> {
     let previous = contexts.load(&context.name).ok();
     contexts.save(context)?;
-    if let Some(Err(failure)) =
-        previous.map(|previous| docker_contexts::replace_certificates(&previous.cert_pem, context))
+    if let Some(previous) = previous
+        && let Err(failure) = docker_contexts::replace_certificates(&previous.cert_pem, context)
     {
         eprintln!(
             "warning: docker still has the previous login: {}; to copy the new one: wharf context docker",

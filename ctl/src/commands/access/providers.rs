@@ -1,4 +1,5 @@
-//! `wharf auth provider` and `wharf auth rule`: issuers of identity tokens, and the roles for their claims.
+//! `wharf auth provider` and `wharf auth rule`. A provider is an OpenID Connect issuer through which people
+//! or CI jobs log in. Its rules give roles to the logins whose identity tokens have certain claims.
 
 use super::{invitations::find_url, records};
 use crate::{
@@ -23,8 +24,9 @@ pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()>
         ProviderCommand::Set(settings) => {
             let (record, provider) = find(client, &settings.name).await?;
             let name = settings.name.clone();
-            let is_tried = !settings.no_check && (settings.issuer.is_some() || settings.ca_file.is_some());
-            store(client, record, apply_settings(provider, settings)?, is_tried).await?;
+            let check_issuer =
+                !settings.no_check && (settings.issuer.is_some() || settings.ca_file.is_some());
+            store(client, record, apply_settings(provider, settings)?, check_issuer).await?;
             print_line(&format!("provider {name} updated"))
         }
         ProviderCommand::Ls(args) => {
@@ -78,11 +80,12 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
         }
     };
     let name = settings.name.clone();
-    let is_tried = !settings.no_check;
+    let check_issuer = !settings.no_check;
     let provider = apply_settings(defaults, settings)?;
     let url = find_url(client).await?;
     let audience = provider.client_id.clone();
-    store(client, AccessRecord { name: name.clone(), ..AccessRecord::default() }, provider, is_tried).await?;
+    store(client, AccessRecord { name: name.clone(), ..AccessRecord::default() }, provider, check_issuer)
+        .await?;
     print_line(&format!("provider {name} added; next, give roles with: wharf auth rule add {name}"))?;
     if for_jobs {
         print_line(&format!(
@@ -93,9 +96,9 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
     }
 }
 
-fn apply_settings(known: Provider, settings: ProviderSettings) -> Result<Provider> {
+fn apply_settings(current: Provider, settings: ProviderSettings) -> Result<Provider> {
     let ca_pem = match settings.ca_file {
-        None => known.ca_pem,
+        None => current.ca_pem,
         Some(file) => {
             let pem = std::fs::read_to_string(&file).map_err(Failure::of_file("read", &file))?;
             if pem.contains("PRIVATE KEY") {
@@ -110,16 +113,16 @@ fn apply_settings(known: Provider, settings: ProviderSettings) -> Result<Provide
         }
     };
     Ok(Provider {
-        issuer: settings.issuer.unwrap_or(known.issuer),
-        client_id: settings.client_id.unwrap_or(known.client_id),
-        client_secret: settings.client_secret.unwrap_or(known.client_secret),
-        scopes: settings.scopes.unwrap_or(known.scopes),
-        name_claim: settings.name_claim.unwrap_or(known.name_claim),
+        issuer: settings.issuer.unwrap_or(current.issuer),
+        client_id: settings.client_id.unwrap_or(current.client_id),
+        client_secret: settings.client_secret.unwrap_or(current.client_secret),
+        scopes: settings.scopes.unwrap_or(current.scopes),
+        name_claim: settings.name_claim.unwrap_or(current.name_claim),
         lifetime: settings
             .lifetime
-            .map_or(known.lifetime, |lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)),
+            .map_or(current.lifetime, |lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)),
         ca_pem,
-        ..known
+        ..current
     })
 }
 
@@ -192,11 +195,11 @@ async fn find(client: &Client, name: &str) -> Result<(AccessRecord, Provider)> {
     }
 }
 
-async fn store(client: &Client, record: AccessRecord, provider: Provider, is_tried: bool) -> Result<()> {
+async fn store(client: &Client, record: AccessRecord, provider: Provider, check_issuer: bool) -> Result<()> {
     records::store_checked(
         client,
         AccessRecord { value: Some(Value::Provider(provider)), ..record },
-        is_tried,
+        check_issuer,
     )
     .await
 }

@@ -11,17 +11,41 @@ use anyhow::anyhow;
 use wharf_cluster::model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Quota, QuotaUsage, access_record::Value};
 
-/// Limited amount: its limit, its usage, and its format.
-type Column = (fn(&Quota) -> Option<u64>, fn(&QuotaUsage) -> u64, fn(u64) -> String);
+/// Resource that a quota can limit.
+struct Resource {
+    /// Name of its option, such as `cpus`.
+    key: &'static str,
+    limit: fn(&Quota) -> Option<u64>,
+    amount: fn(&QuotaUsage) -> u64,
+    format: fn(u64) -> String,
+}
 
-/// Names of the columns in options.
-const KEYS: [&str; 4] = ["cpus", "memory", "tasks", "ports"];
-
-const COLUMNS: [Column; 4] = [
-    (|quota| quota.nano_cpus, |usage| usage.nano_cpus, format_cpus),
-    (|quota| quota.memory, |usage| usage.memory, format_bytes),
-    (|quota| quota.tasks, |usage| usage.tasks, |number| number.to_string()),
-    (|quota| quota.ports, |usage| usage.ports, |number| number.to_string()),
+/// All resources, in the order of their columns.
+const RESOURCES: [Resource; 4] = [
+    Resource {
+        key: "cpus",
+        limit: |quota| quota.nano_cpus,
+        amount: |usage| usage.nano_cpus,
+        format: format_cpus,
+    },
+    Resource {
+        key: "memory",
+        limit: |quota| quota.memory,
+        amount: |usage| usage.memory,
+        format: format_bytes,
+    },
+    Resource {
+        key: "tasks",
+        limit: |quota| quota.tasks,
+        amount: |usage| usage.tasks,
+        format: |number| number.to_string(),
+    },
+    Resource {
+        key: "ports",
+        limit: |quota| quota.ports,
+        amount: |usage| usage.ports,
+        format: |number| number.to_string(),
+    },
 ];
 
 pub(crate) async fn run(client: &Client, command: QuotaCommand) -> Result<()> {
@@ -46,7 +70,7 @@ pub(crate) async fn run(client: &Client, command: QuotaCommand) -> Result<()> {
             let mut table = Table::new(&["SERVICE", "CPUS", "MEMORY", "TASKS", "PORTS"]);
             for usage in &quota.usage {
                 let service = if usage.service.is_empty() { "(other stacks)" } else { &usage.service };
-                let cells = KEYS.into_iter().zip(COLUMNS).map(|(key, (_, amount, format))| {
+                let cells = RESOURCES.map(|Resource { key, amount, format, .. }| {
                     let is_missing = usage.missing_limits.iter().any(|missing| missing == key);
                     if is_missing { "no limit".to_owned() } else { format(amount(usage)) }
                 });
@@ -68,11 +92,11 @@ fn get_quota(record: &AccessRecord) -> Quota {
 
 /// Returns the used amounts with their limits, such as `3/10`.
 fn format_totals(quota: &Quota) -> Vec<String> {
-    let format = |(limit, amount, format): Column| {
+    let format = |Resource { limit, amount, format, .. }| {
         let used = format(quota.usage.iter().map(amount).fold(0, u64::saturating_add));
         limit(quota).map_or(used.clone(), |limit| format!("{used}/{}", format(limit)))
     };
-    COLUMNS.map(format).into()
+    RESOURCES.map(format).into()
 }
 
 async fn set(client: &Client, args: SetQuota) -> Result<()> {
@@ -111,7 +135,7 @@ fn warn_about_blocked(quota: &Quota) {
             usage.missing_limits.join(" and ")
         );
     }
-    for (key, (limit, amount, format)) in KEYS.into_iter().zip(COLUMNS) {
+    for Resource { key, limit, amount, format } in RESOURCES {
         let used = quota.usage.iter().map(amount).fold(0, u64::saturating_add);
         if let Some(limit) = limit(quota).filter(|limit| used > *limit) {
             let users: Vec<&str> =
@@ -132,11 +156,12 @@ fn change_limit<E: std::fmt::Display>(
     text: Option<String>,
     parse: impl Fn(&str) -> std::result::Result<u64, E>,
 ) -> Result<()> {
-    if let Some(text) = text {
-        *limit = (text != "none")
-            .then(|| parse(&text))
-            .transpose()
-            .map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?;
+    match text.as_deref() {
+        None => {}
+        Some("none") => *limit = None,
+        Some(text) => {
+            *limit = Some(parse(text).map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?)
+        }
     }
     Ok(())
 }

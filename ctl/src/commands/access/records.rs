@@ -70,8 +70,8 @@ pub(super) fn print(
     print_list(records, format, headers, |record| [vec![record.name.clone()], create_row(record)].concat())
 }
 
-/// Adds entries to a list and removes others. Fails for one that is not in the list, because a misspelled one
-/// would stay.
+/// Adds entries to a list and removes others. Removing an entry that is not in the list is an error: after a
+/// typo, the user would otherwise believe that a permission is gone.
 pub(super) fn change_list(
     list: &mut Vec<String>,
     noun: &str,

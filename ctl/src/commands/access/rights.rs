@@ -45,32 +45,40 @@ pub(super) async fn print_identity(client: &Client, format: Format) -> Result<()
     }
 }
 
+/// Prints each action with the stacks in which it is allowed.
+fn print_all_actions(rights: &Rights) -> Result<()> {
+    let mut table = Table::new(&["ACTION", "ROLE", "STACKS", "MEANING"]);
+    for action in Action::ALL {
+        let mut stacks: Vec<String> = rights.list_patterns(action).map(ToString::to_string).collect();
+        stacks.sort();
+        stacks.dedup();
+        let stacks = if !stacks.is_empty() {
+            stacks.join(", ")
+        } else if rights.is_admin() {
+            "*".to_owned()
+        } else {
+            "-".to_owned()
+        };
+        table.add_row(vec![
+            action.name().to_owned(),
+            action.role().to_string(),
+            stacks,
+            action.description().to_owned(),
+        ]);
+    }
+    print_line(table.render().trim_end())
+}
+
 pub(super) async fn print_abilities(client: &Client, args: CanI) -> Result<()> {
     let (_, rights) = request_rights(client, &args.account.unwrap_or_default()).await?;
     let Some(action) = Action::ALL.into_iter().find(|action| Some(action.name()) == args.action.as_deref())
     else {
-        let mut table = Table::new(&["ACTION", "ROLE", "STACKS", "MEANING"]);
-        for action in Action::ALL {
-            let mut stacks: Vec<String> = rights.list_patterns(action).map(ToString::to_string).collect();
-            stacks.sort();
-            stacks.dedup();
-            let stacks = if stacks.is_empty() {
-                (if rights.is_admin() { "*" } else { "-" }).to_owned()
-            } else {
-                stacks.join(", ")
-            };
-            table.add_row(vec![
-                action.name().to_owned(),
-                action.role().to_string(),
-                stacks,
-                action.description().to_owned(),
-            ]);
-        }
-        return print_line(table.render().trim_end());
+        return print_all_actions(&rights);
     };
-    let decision = match args.stack.filter(|_| action != Action::Manage) {
-        Some(stack) => rights.check(action, &stack),
-        None => rights.check_anywhere(action),
+    let decision = match args.stack {
+        // Managing concerns the whole cluster, so a stack does not matter for it.
+        Some(stack) if action != Action::Manage => rights.check(action, &stack),
+        _ => rights.check_anywhere(action),
     };
     print_line(if decision.is_ok() { "yes" } else { "no" })?;
     decision.map_err(|_| Failure::exit(1))

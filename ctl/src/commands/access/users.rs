@@ -79,8 +79,9 @@ pub(super) async fn find_user(client: &Client, name: &str) -> Result<(AccessReco
 
 fn describe_state(user: &Account) -> String {
     let is_past = |millis: u64| (UNIX_EPOCH + Duration::from_millis(millis)).elapsed().is_ok();
-    // The secret of a login is its subject, and no code.
-    match (user.expires, user.secret.as_ref().filter(|_| user.provider.is_empty())) {
+    // For a user of a provider, `secret` identifies the subject at the provider, and is not a one-time code.
+    let unused_code = if user.provider.is_empty() { user.secret.as_ref() } else { None };
+    match (user.expires, unused_code) {
         (Some(end), _) if is_past(end) => "expired".to_owned(),
         _ if user.locked_out => "locked out".to_owned(),
         (_, Some(code)) if code.expires.is_some_and(is_past) => "code expired".to_owned(),

@@ -43,6 +43,8 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
         after: 0,
         follow: args.follow,
     };
+    // If the stream breaks, it is opened again at another controller, and resumes after the last received
+    // entry.
     let mut layout = None;
     loop {
         let open = |channel| {

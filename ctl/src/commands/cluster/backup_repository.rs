@@ -1,4 +1,8 @@
-//! The options of `wharf backup` for the cluster's repository.
+//! The options of `wharf backup` for the cluster's repository: a restic repository to which the cluster backs
+//! up its state on a schedule.
+//!
+//! The user has a single password. This client derives the repository's key from it, and sends only the key
+//! to the cluster. The restic password of each section, such as one volume, is derived from that key.
 
 pub(super) mod download;
 
@@ -20,7 +24,7 @@ use wharf_proto::v1::{
     BackupJobRequest, NewClusterRepository, NoArguments, SavedCopy, Schedule, backup_job_request::What,
 };
 
-/// A node can test guesses against the derived password that it gets, so the password must be long.
+/// Shortest password. A node receives derived passwords, and could use them to test guesses offline.
 const MIN_PASSWORD_CHARS: usize = 16;
 // Existing backups depend on these settings of Argon2id. The salt is fixed, because the password alone has to
 // open them.

@@ -1,8 +1,8 @@
-//! `wharf node drain --live` and `--volumes`: moves tasks and volumes before the drain, and refuses a drain
-//! that would leave a task without a successor.
+//! `wharf node drain --live` and `--volumes`: moves tasks with their memory, or volumes, before the drain. It
+//! refuses the drain if a task would be *stranded*: unable to start on any other node.
 //!
-//! The node is not cordoned meanwhile. A task whose volume stays there could not start again after a failed
-//! move or a crash.
+//! The node is not cordoned during the moves. If it were, a task whose volume is still there could not start
+//! again after a failed move or a crash.
 
 use crate::{
     client::{Client, explain_unknown_call},
@@ -23,7 +23,7 @@ pub(crate) struct Drain<'a> {
 }
 
 impl Drain<'_> {
-    /// Returns whether tasks without a successor keep running.
+    /// Returns whether the drain first moves tasks or volumes, and is refused if it would strand a task.
     pub(crate) fn is_careful(&self) -> bool {
         self.live || self.volumes
     }

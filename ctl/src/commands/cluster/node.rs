@@ -46,25 +46,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         }
         NodeCommand::Drain { node, detach, live, volumes, dry_run } => {
             let drain = Drain { client, node: &node, live, volumes };
-            if dry_run {
-                return drain.print_plan().await;
-            }
-            if drain.is_careful() {
-                drain.prepare().await?;
-            }
-            report_jobs(client, &node).await;
-            let withdrawal = Withdrawal::expect(client, &node).await;
-            let stranded = set_availability(client, &node, "drained").await?;
-            stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
-            if detach {
-                return print_line(&format!(
-                    "draining {node}; to follow it: wharf get tasks --node {node} -w"
-                ));
-            }
-            if let Some(withdrawal) = withdrawal {
-                withdrawal.wait(wait_timeout).await?;
-            }
-            wait_until_drained(client, &node, wait_timeout).await
+            if dry_run { drain.print_plan().await } else { drain_node(&drain, detach, wait_timeout).await }
         }
         NodeCommand::Down { nodes, yes } => {
             confirm(
@@ -102,7 +84,27 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
     }
 }
 
-/// Returns whether the removal of a node would make the cluster trust nodes that it does not trust now.
+/// Drains a node. Unless `detach` is set, waits until it has left the DNS records and has no tasks.
+async fn drain_node(drain: &Drain<'_>, detach: bool, wait_timeout: Duration) -> Result<()> {
+    let Drain { client, node, .. } = *drain;
+    if drain.is_careful() {
+        drain.prepare().await?;
+    }
+    report_jobs(client, node).await;
+    let withdrawal = Withdrawal::expect(client, node).await;
+    let stranded = set_availability(client, node, "drained").await?;
+    stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
+    if detach {
+        return print_line(&format!("draining {node}; to follow it: wharf get tasks --node {node} -w"));
+    }
+    if let Some(withdrawal) = withdrawal {
+        withdrawal.wait(wait_timeout).await?;
+    }
+    wait_until_drained(client, node, wait_timeout).await
+}
+
+/// Returns whether the removal of a node would make the cluster trust nodes that it does not trust now. Nodes
+/// without the trust label are only untrusted while some node is labelled as trusted.
 fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
     let (removed, others): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| node.name == name || node.id == name);
@@ -278,9 +280,8 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let mut updates = pin!(Watch::new(client, request).updates());
     let mut tasks = DrainedTasks::default();
-    // The initial value differs from every number of tasks, so that the first number is reported.
     let mut is_listed = false;
-    let mut reported = usize::MAX;
+    let mut reported = None;
     let drained = timeout(wait_timeout, async {
         while let Some(update) = updates.next().await {
             match update? {
@@ -294,9 +295,9 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
             if is_listed && tasks.leaving.is_empty() {
                 return Ok(());
             }
-            if is_listed && tasks.leaving.len() != reported {
-                reported = tasks.leaving.len();
-                eprintln!("draining {node}: {} left", count_tasks(reported));
+            if is_listed && reported != Some(tasks.leaving.len()) {
+                reported = Some(tasks.leaving.len());
+                eprintln!("draining {node}: {} left", count_tasks(tasks.leaving.len()));
             }
         }
         Ok(())

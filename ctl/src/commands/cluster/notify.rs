@@ -1,4 +1,5 @@
-//! `wharf notify`: targets of messages, and silences.
+//! `wharf notify`: manages the targets (channels) to which the cluster sends notifications, and silences
+//! problems.
 
 use crate::{
     cli::{AddTarget, Format, NotifyCommand, Severity, SilencedProblems},
@@ -79,7 +80,8 @@ async fn call<T>(
         .await
 }
 
-/// Returns milliseconds. The value 0 would mean something else in a request.
+/// Returns a duration in milliseconds. Rejects 0, which in a request would end a silence or mean "no
+/// interval".
 fn convert_duration(option: &str, duration: Duration) -> Result<u64> {
     match u64::try_from(duration.as_millis()).unwrap_or(u64::MAX) {
         0 => Err(Failure::usage(format!("{option}: must be longer than 0"))),

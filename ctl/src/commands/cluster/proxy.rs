@@ -93,6 +93,11 @@ fn render_records(all: &[DnsRecords], nodes: &[ProxyNode]) -> String {
 }
 
 async fn set(client: &Client, args: ProxySettings) -> Result<()> {
+    let traefik_file = if args.traefik_file.is_empty() {
+        None
+    } else {
+        Some(super::traefik_file::read_files(&args.traefik_file)?)
+    };
     let settings = [
         ("http-port", args.http_port.map(|port| port.to_string())),
         ("https-port", args.https_port.map(|port| port.to_string())),
@@ -101,12 +106,7 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
         ("console-host", args.console_host),
         ("traefik-labels", args.traefik_labels),
         ("default-scheme", args.default_scheme),
-        (
-            "traefik-file",
-            (!args.traefik_file.is_empty())
-                .then(|| super::traefik_file::read_files(&args.traefik_file))
-                .transpose()?,
-        ),
+        ("traefik-file", traefik_file),
         ("trusted-proxies", args.trusted_proxies),
         ("proxy-protocol", args.proxy_protocol),
         ("max-body", args.max_body.map(|bytes| bytes.to_string())),
@@ -127,6 +127,8 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
     ];
     let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let request = SetProxyRequest { request_id: request_id(), settings };
+    // Changing the ACME server makes the cluster drop the settings of the former one. Compare to warn about
+    // that.
     let before = if request.settings.contains_key("acme") { Some(fetch_proxy(client).await?) } else { None };
     client.call_proxy(async |mut api| api.set_proxy(request.clone()).await).await?;
     if let Some(before) = before {

@@ -74,8 +74,10 @@ async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>>
     names::resolve(client, given).await?.into_iter().map(convert).collect()
 }
 
-/// Has the leader start each move when its turn has come, and prints the results. Returns the number of moved
-/// tasks.
+/// Moves tasks by replacing them, and prints the results. Returns the number of moved tasks.
+///
+/// The same request is sent repeatedly. Each time, the leader starts the moves that can begin now, and
+/// reports the stage of every move. So no further move starts after this command has ended.
 async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duration) -> Result<usize> {
     let mut stages = vec![Stage::Waiting; moves.len()];
     let mut last_change = Instant::now();
@@ -83,11 +85,12 @@ async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duratio
         let request = RebalanceRequest { request_id: request_id(), moves: moves.to_vec() };
         let response =
             client.write(request, |mut api, request| async move { api.rebalance(request).await }).await?;
-        for ((step, known), progress) in moves.iter().zip(&mut stages).zip(&response.moves) {
+        for ((step, last_stage), progress) in moves.iter().zip(&mut stages).zip(&response.moves) {
             let stage = progress.stage();
-            if std::mem::replace(known, stage) == stage {
+            if *last_stage == stage {
                 continue;
             }
+            *last_stage = stage;
             last_change = Instant::now();
             let RebalanceMove { name, to, .. } = step;
             let reason = sanitize(&progress.reason);
@@ -151,8 +154,12 @@ fn describe_plan(plan: &RebalancePlan) -> String {
     );
     let short = plan.nodes.iter().filter(|node| node.stays_short);
     notes.extend(short.map(|node| format!("node {} stays short of memory", node.name)));
-    notes.extend(plan.incomplete.then(|| "the plan is full; another one may find more moves".to_owned()));
-    parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
+    if plan.incomplete {
+        notes.push("the plan is full; another one may find more moves".to_owned());
+    }
+    if !notes.is_empty() {
+        parts.push(notes.join("\n"));
+    }
     parts.join("\n\n")
 }
 

@@ -1,5 +1,14 @@
-//! Reads Traefik's files for `wharf proxy set --traefik-file`, and converts their settings to the form of
-//! labels.
+//! Reads Traefik's dynamic configuration files for `wharf proxy set --traefik-file`.
+//!
+//! Wharf's proxy understands Traefik's labels, so the YAML or TOML is flattened to the same form:
+//!
+//! ```text
+//! http: { middlewares: { secure: { chain: { middlewares: [auth] } } } }
+//! http.middlewares.secure.chain.middlewares[0] = auth
+//! ```
+//!
+//! Only the sections in `FILE_SECTIONS` are kept. The proxies cannot read this machine's files, so the users
+//! and CA certificates in files that the settings name are copied into the settings.
 
 use crate::{
     failure::{Failure, Result},
@@ -34,7 +43,7 @@ pub(super) fn read_files(paths: &[String]) -> Result<String> {
     for path in paths.iter().filter(|path| !path.is_empty()) {
         let mut files = Vec::new();
         list_files(Path::new(path), &mut files)?;
-        let known = all.len();
+        let count_before = all.len();
         for file in files {
             let fail = |cause: anyhow::Error| Failure::usage(format!("{}: {cause:#}", file.display()));
             let settings = read_file(&file, &read_text(&file)?).map_err(fail)?;
@@ -46,7 +55,7 @@ pub(super) fn read_files(paths: &[String]) -> Result<String> {
             }
             all.extend(settings);
         }
-        if all.len() == known {
+        if all.len() == count_before {
             return Err(Failure::usage(format!(
                 "{path} has none of the sections {}",
                 FILE_SECTIONS.join(", ")
@@ -97,7 +106,8 @@ fn read_file(path: &Path, text: &str) -> anyhow::Result<Labels> {
     for (key, value) in all.into_iter().filter(|(key, _)| name_definition(key).is_some()) {
         let name = key.to_ascii_lowercase();
         if name.ends_with(".basicauth.usersfile") {
-            // An index that no list reaches keeps these apart from the users in the file itself.
+            // `usersFile` becomes the entries `users[file 0]`, `users[file 1]` and so on. These keys cannot
+            // collide with `users[0]` of a list in the same middleware.
             for (index, user) in parse_users_file(&read_beside(path, &value)?).enumerate() {
                 let (user, hash) = user.map_err(|cause| anyhow!("{value}: {cause:#}"))?;
                 settings.insert(
@@ -125,7 +135,7 @@ fn keep_certificates(text: &str) -> String {
 /// Returns the rest of a key within a section.
 fn find_rest<'a>(key: &'a str, section: &str) -> Option<&'a str> {
     let (start, rest) = key.split_at_checked(section.len())?;
-    rest.strip_prefix(['.', '[']).filter(|_| start.eq_ignore_ascii_case(section))
+    if start.eq_ignore_ascii_case(section) { rest.strip_prefix(['.', '[']) } else { None }
 }
 
 /// Returns the section and the name of the definition to which a key belongs, if Wharf reads it.
@@ -135,8 +145,8 @@ fn name_definition(key: &str) -> Option<String> {
     })
 }
 
-/// Reads a file that another file names. The path is one in Traefik's container, so a file of its name beside
-/// the other file comes first.
+/// Reads the file `named`, to which the configuration file `other` refers. That path was meant for Traefik's
+/// container, so a file of the same name in the directory of `other` is tried first.
 fn read_beside(other: &Path, named: &str) -> anyhow::Result<String> {
     let beside = other.with_file_name(Path::new(named).file_name().unwrap_or_default());
     std::fs::read_to_string(&beside)
@@ -149,7 +159,7 @@ fn fill_variables(text: &str) -> anyhow::Result<String> {
     let mut filled = String::new();
     for (mut line, number) in text.split_inclusive('\n').zip(1usize..) {
         let is_comment = line.trim_start().starts_with('#');
-        while let Some((before, rest)) = line.split_once("{{").filter(|_| !is_comment) {
+        while !is_comment && let Some((before, rest)) = line.split_once("{{") {
             let (action, rest) = rest.split_once("}}").unwrap_or_default();
             let name = action.trim().strip_prefix("env ").map(|name| name.trim().trim_matches(['"', '`']));
             let name =
@@ -168,7 +178,8 @@ fn fill_variables(text: &str) -> anyhow::Result<String> {
 
 fn flatten(key: String, value: Value, settings: &mut Labels) {
     let text = match value {
-        // As in labels, `true` turns on something that has no options.
+        // An empty object such as `compress: {}` enables a feature, which labels write as `true`. Below the
+        // level of `http.middlewares.NAME.TYPE`, empty objects are dropped, except for `ipStrategy`.
         Value::Object(fields) if fields.is_empty() => {
             let key = key.to_ascii_lowercase();
             if key.split('.').count() > 4 && !key.ends_with(".sourcecriterion.ipstrategy") {
@@ -178,13 +189,16 @@ fn flatten(key: String, value: Value, settings: &mut Labels) {
         }
         Value::Object(fields) => {
             let join = |name| if key.is_empty() { name } else { format!("{key}.{name}") };
-            return fields.into_iter().for_each(|(name, value)| flatten(join(name), value, settings));
+            for (name, value) in fields {
+                flatten(join(name), value, settings);
+            }
+            return;
         }
         Value::Array(items) => {
-            return items
-                .into_iter()
-                .enumerate()
-                .for_each(|(index, item)| flatten(format!("{key}[{index}]"), item, settings));
+            for (index, item) in items.into_iter().enumerate() {
+                flatten(format!("{key}[{index}]"), item, settings);
+            }
+            return;
         }
         Value::Null => String::new(),
         Value::String(text) => text,

@@ -66,8 +66,8 @@ impl Session {
         format!("http://{}/login?{}", self.address, self.code)
     }
 
-    /// Opens the link. Other users can read the arguments of a browser, so it gets a private file that leads
-    /// there.
+    /// Opens the login link in the browser. Other users of the machine can read the arguments of a process,
+    /// so the browser is given a private HTML file that redirects to the link.
     pub(super) fn open_in_browser(&mut self) {
         // The browsers of Ubuntu can read neither /tmp nor hidden directories.
         let directory = std::env::home_dir().unwrap_or_else(std::env::temp_dir);
@@ -105,8 +105,12 @@ impl Session {
         let has_cookie =
             lines.into_iter().any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie)));
         let rest = uri.path_and_query().and_then(|target| target.as_str().strip_prefix(&self.prefix));
-        let rest = rest.filter(|rest| has_cookie && rest.starts_with('/')).and_then(|rest| rest.parse().ok());
-        rest.map_or(Admission::Refuse, Admission::Forward)
+        match rest {
+            Some(rest) if has_cookie && rest.starts_with('/') => {
+                rest.parse().map_or(Admission::Refuse, Admission::Forward)
+            }
+            _ => Admission::Refuse,
+        }
     }
 }
 

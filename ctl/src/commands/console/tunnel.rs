@@ -1,4 +1,5 @@
-//! Sends a request of the browser to a controller, through a gRPC call of its own.
+//! Forwards an HTTP request of the browser to a controller. Each request gets its own gRPC stream, which
+//! carries the bytes of an HTTP/1 connection.
 
 use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, client::conn::http1, upgrade};
@@ -19,8 +20,11 @@ pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
     let call = async |channel| {
         let (tunnel, requests) = create_tunnel();
         let mut request = tonic::Request::new(requests);
-        // A controller that is cut off from the others only knows what was. It is used if none has a leader.
-        if attempts.replace(attempts.get() + 1) < client.addresses().len() {
+        // A controller without a leader has only stale data. So the first round of attempts, one for each
+        // address, demands a leader. Later attempts accept any controller.
+        let attempt = attempts.get();
+        attempts.set(attempt + 1);
+        if attempt < client.addresses().len() {
             request.metadata_mut().insert(
                 wharf_proto::NEEDS_LEADER_HEADER,
                 tonic::metadata::MetadataValue::from_static("true"),

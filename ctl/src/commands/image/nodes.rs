@@ -89,12 +89,16 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
         Format::Table | Format::Wide => {
             let wide = format == Format::Wide;
             let mut headers = vec!["NODE", "IMAGE", "SIZE", "IN USE"];
-            headers.extend(wide.then_some(["PLATFORM", "DIGEST"]).into_iter().flatten());
+            if wide {
+                headers.extend(["PLATFORM", "DIGEST"]);
+            }
             let mut table = Table::new(&headers);
             for image in found {
                 let in_use = if image.in_use { "yes" } else { "no" };
                 let mut row = vec![image.node, image.name, format_bytes(image.size), in_use.to_owned()];
-                row.extend(wide.then_some([image.platform, image.digest]).into_iter().flatten());
+                if wide {
+                    row.extend([image.platform, image.digest]);
+                }
                 table.add_row(row);
             }
             write!(stdout().lock(), "{}", table.render())?;

@@ -1,4 +1,5 @@
-//! `wharf image updates`: which labels of other tools make services follow new images.
+//! `wharf image updates`: shows and changes the cluster's settings for automatic image updates, such as
+//! whether Watchtower's labels enable them.
 
 use crate::{
     cli::ImageUpdates,

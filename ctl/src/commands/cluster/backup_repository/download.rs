@@ -72,6 +72,7 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
 /// Returns the id of the newest backup. The user has to choose if that may be the backup of a drill, or an
 /// old backup with a wrong date.
 fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
+    // Keep the newest backup of each cluster, and separately its newest backup with a date in the future.
     let now = now_millis();
     let name_series = |backup: &SavedCopy| (backup.cluster.clone(), backup.created > now);
     let by_series: BTreeMap<_, SavedCopy> =

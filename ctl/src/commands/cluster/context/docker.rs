@@ -87,6 +87,7 @@ fn check_name(name: &str) -> Result<()> {
 /// Returns the first address at which `docker` will accept a controller. Each controller has two: the port of
 /// Docker's API, and its own port, which is often the only open one.
 async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Result<String> {
+    // The attempts overlap: each starts a second after the previous one, and the first success wins.
     let mut attempts = FuturesUnordered::new();
     let mut delay = Duration::ZERO;
     for controller in &context.addresses {

@@ -147,8 +147,9 @@ impl Job {
 
     /// Returns the names that the node pushes: the names of the image and of the cache.
     pub(super) fn list_pushes(&self) -> Vec<String> {
-        let names = self.names.iter().filter(|_| matches!(self.output, Output::Push));
-        names.chain(&self.cache_to).cloned().collect()
+        let mut names = if self.output == Output::Push { self.names.clone() } else { Vec::new() };
+        names.extend(self.cache_to.clone());
+        names
     }
 
     /// Loads the Dockerfile, and finds the registries that the build needs. Errors contain the file name and

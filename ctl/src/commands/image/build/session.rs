@@ -1,5 +1,12 @@
-//! Build session with a node: sends the request, the list of files and the contents that the node lacks, and
-//! handles the node's messages.
+//! Runs a build on a node, through one interactive session:
+//!
+//! 1. The client sends the request and the list of the context's files.
+//! 2. The node answers with the digests of the contents that it lacks, and the client uploads them.
+//! 3. The node builds. It sends progress events, requests for the user's SSH agents, and, unless it pushes
+//!    the image, the output archive.
+//! 4. The node sends a summary, and ends the session.
+//!
+//! A spawned task does all the sending, while `MessageHandler` processes what the node sends.
 
 use super::{
     display::Display,
@@ -70,11 +77,12 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
         files,
         ssh_agent_messages,
     };
-    let uploading = tokio::spawn(async move { upload.run(request, missing_receiver).await });
-    let uploading = tokio_util::task::AbortOnDropHandle::new(uploading);
-    // Returns the error of the upload, if it fails.
-    let uploading = async { uploading.await.ok()?.err().map(|error| Failure::failed(error.to_string())) };
-    let mut uploading = pin!(uploading.fuse());
+    let upload_task = tokio::spawn(async move { upload.run(request, missing_receiver).await });
+    let upload_task = tokio_util::task::AbortOnDropHandle::new(upload_task);
+    // Resolves to the error of the upload, or to `None` if it has none.
+    let upload_error =
+        async { upload_task.await.ok()?.err().map(|error| Failure::failed(error.to_string())) };
+    let mut upload_error = pin!(upload_error.fuse());
     let mut handler = MessageHandler {
         display: Display::new(job.progress),
         writer: OutputWriter::open(&job.output),
@@ -86,13 +94,13 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
     let received = tokio::select! {
         received = receive_messages(&mut frames, &mut handler, &dockerfile_name) => received,
         // The node would wait for the rest of the files.
-        Some(failure) = &mut uploading => return Err(failure),
+        Some(failure) = &mut upload_error => return Err(failure),
     };
     if let Err(failure) = received {
         // If the upload has failed, for example because a file is unreadable, that error is the cause. The
         // upload may still wait for the list of missing files, whose sender is closed here.
         drop(handler);
-        let upload_failure = tokio::time::timeout(UPLOAD_ERROR_TIMEOUT, uploading).await;
+        let upload_failure = tokio::time::timeout(UPLOAD_ERROR_TIMEOUT, upload_error).await;
         return Err(upload_failure.ok().flatten().unwrap_or(failure));
     }
     handler.finish(&job.output).await
@@ -133,7 +141,7 @@ fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
 /// cause.
 fn find_line_by_old_text(status: &Status) -> Option<usize> {
     let (line, _) = status.message().strip_prefix("line ")?.split_once(": ")?;
-    line.parse().ok().filter(|_| status.code() == Code::InvalidArgument)
+    if status.code() == Code::InvalidArgument { line.parse().ok() } else { None }
 }
 
 /// Handler for the messages of the node.
