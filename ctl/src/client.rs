@@ -1,5 +1,5 @@
-//! Client of the commands: the client of `wharf-client` with the context from which it comes, and with errors
-//! that have exit codes.
+//! The client that all commands use. It wraps the client of `wharf-client`, and adds the context from which
+//! its addresses and credentials come, the updates of that context, and errors that have exit codes.
 
 use crate::{
     certificate_renewal::CertificateRenewal,
@@ -71,7 +71,11 @@ impl Client {
         let credentials = context.credentials().map_err(|error| Failure::failed(format_error(&error)))?;
         let settings = contexts.settings()?;
         let registry = settings.registries.get(&name).cloned();
-        let origin = settings.find_login(&name, &credentials).map_or(Origin::Context, |_| Origin::SavedLogin);
+        let origin = if settings.find_login(&name, &credentials).is_some() {
+            Origin::SavedLogin
+        } else {
+            Origin::Context
+        };
         let credentials = CredentialsCell::new(credentials);
         let pending_renewal = matches!(origin, Origin::Context).then(|| CertificateRenewal {
             contexts: contexts.clone(),
@@ -109,12 +113,12 @@ impl Client {
 
     fn new(
         updates: ContextUpdates,
-        known: Vec<String>,
+        context_addresses: Vec<String>,
         registry: Option<String>,
         options: GlobalOptions<'_>,
     ) -> Self {
         let has_named_controllers = !options.controllers.is_empty();
-        let addresses = if has_named_controllers { options.controllers.to_vec() } else { known };
+        let addresses = if has_named_controllers { options.controllers.to_vec() } else { context_addresses };
         let context = updates.context.clone();
         let credentials = updates.credentials.clone();
         let updates = Arc::new(updates);
@@ -212,8 +216,8 @@ impl Client {
         self.controllers.dialer.addresses()
     }
 
-    /// Learns of the controllers that were added or removed, for ever. Does nothing if the user has named the
-    /// controllers.
+    /// Keeps the addresses of the controllers up to date, and never returns. Does nothing if the user has
+    /// named the controllers with `--controller`.
     pub async fn follow_addresses(&self) -> std::convert::Infallible {
         if self.has_named_controllers {
             std::future::pending().await

@@ -35,9 +35,9 @@ pub fn shares_machine(node: &Node, controller: &Controller) -> bool {
     own.is_some() && own == parse_remote_host(&controller.address)
 }
 
-/// Gives [`HOST_LABEL`] to the node in the list whose machine has the client's controller, if the client
-/// reaches that by another address than the cluster does. An existing label stays, and the cluster is not
-/// changed.
+/// Adds [`HOST_LABEL`] to one node in `nodes`, without changing the cluster. If this client reaches its
+/// controller at an address that the controller does not advertise, that host also reaches the node on the
+/// same machine. The controller is identified by its certificate. An existing label stays.
 pub async fn label_connected_node(client: &Client, nodes: &mut [Node]) {
     // The address of the current connection is the first.
     let Some(address) = client.addresses().into_iter().next() else { return };

@@ -1,5 +1,14 @@
-//! `wharf machine add`: checks machines, installs Wharf on them, and joins them. The first one creates the
-//! cluster.
+//! `wharf machine add`: checks machines through SSH, installs Wharf on them, and joins them. If there is no
+//! cluster yet, the first machine creates it.
+//!
+//! 1. Inspect the machines, check them, and choose their packages. Nothing is changed yet.
+//! 2. Print the plan, and ask for confirmation.
+//! 3. Open the ports in the machines' firewalls.
+//! 4. Install the programs, create the cluster if necessary, and join each machine as a node.
+//! 5. Test the network between the nodes.
+//! 6. Add controllers and standbys of the registry, if there are enough machines.
+//!
+//! Every step skips what is already done, so the command can be repeated after a failure.
 
 pub(super) mod addresses;
 mod controllers;
@@ -51,6 +60,8 @@ pub(super) async fn add<'a>(
     if !args.address.is_empty() && args.address.len() != args.machines.len() {
         return Err(Failure::usage("give --address once for each machine, in their order"));
     }
+    // Exactly one of these is set: the context of the cluster to create, or the members of the existing
+    // cluster.
     let new_context = first::find_new_context(options)?;
     let members = match new_context {
         Some(_) => None,
@@ -68,13 +79,18 @@ pub(super) async fn add<'a>(
     let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
     reject_problems(&ports.check().await?).map_err(refuse)?;
     for (position, addition) in additions.iter().enumerate() {
-        print_line(&addition.describe(new_context.as_deref().filter(|_| position == 0)))?;
-        if let Some(line) = addition.describe_other_addresses().filter(|_| args.address.is_empty()) {
+        let created_context = if position == 0 { new_context.as_deref() } else { None };
+        print_line(&addition.describe(created_context))?;
+        if args.address.is_empty()
+            && let Some(line) = addition.describe_other_addresses()
+        {
             print_line(&line)?;
         }
     }
     let standbys = registries::describe_plan(&additions, members.as_ref(), controllers.is_some());
-    ports.describe().into_iter().chain(controllers).chain(standbys).try_for_each(|line| print_line(&line))?;
+    for line in ports.describe().into_iter().chain(controllers).chain(standbys) {
+        print_line(&line)?;
+    }
     if args.dry_run {
         return Ok(());
     }
@@ -116,7 +132,9 @@ async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Ad
     if let (None, Some(destination)) = (members, args.machines.first()) {
         let first = Machine::inspect(destination, &[]).await?;
         let address = choose_address(0, &first);
-        controllers.extend((!address.is_empty()).then(|| format!("{address}:{}", first::CONTROLLER_PORT)));
+        if !address.is_empty() {
+            controllers.push(format!("{address}:{}", first::CONTROLLER_PORT));
+        }
         machines.push(first);
     }
     machines.extend(Machine::inspect_all(&args.machines[machines.len()..], &controllers).await?);
@@ -128,7 +146,8 @@ async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Ad
     Ok(machines.into_iter().enumerate().map(create).collect())
 }
 
-/// `members` is `None` if the first machine creates the cluster, or has done so in an earlier attempt.
+/// Returns the problems and warnings of the machines. `members` is `None` if the first machine creates the
+/// cluster, or has done so in an earlier attempt.
 fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
     let first = additions
         .first()
@@ -208,7 +227,8 @@ impl Addition {
         format!("{} ({}): {install}{step}", shell.name, facts.get("hostname"))
     }
 
-    /// The default route of a cloud machine usually leads to the internet, and not to the private network.
+    /// Points out the machine's other addresses. The chosen address is that of the default route, which on a
+    /// cloud machine usually leads to the internet, and not to the private network.
     fn describe_other_addresses(&self) -> Option<String> {
         let Machine { shell, facts } = &self.machine;
         let others = facts.list_addresses().filter(|(_, address)| address.to_string() != self.address);
@@ -234,7 +254,8 @@ impl Addition {
     /// Joins as a node, and returns the node when it is ready.
     async fn join(&mut self, client: &Client, controllers: &[String]) -> Result<Node> {
         let Machine { shell, facts } = &mut self.machine;
-        // A new cluster could not be tried before, and neither could nftables without its program.
+        // Two checks were not possible earlier: the connection to the controller of a new cluster, and the
+        // support for nftables, which needs the program `nft`.
         *facts = Facts::read_all(shell, controllers).await?;
         let findings = checks::check_connections(&shell.name, facts, controllers).into_iter();
         if let Some(finding) =
@@ -264,6 +285,7 @@ impl Addition {
     }
 }
 
+/// Tests the network between the added nodes, and between them and a few existing nodes.
 async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
     let members = Members::fetch(client).await?;
     let (new, old): (Vec<&Node>, Vec<&Node>) =

@@ -1,4 +1,6 @@
-//! Decides what is wrong with a machine or a cluster, and how to correct it. Pure.
+//! Decides what is wrong with a machine or a cluster, and how to correct it. `wharf machine add` and `wharf
+//! doctor` share these checks. They are pure functions of the `Facts` that a machine has reported, and of the
+//! cluster's `Members`. Each returns `Finding`s: problems, which stop a command, and warnings.
 
 use super::{
     facts::{AGENT, CONTROLLER, Facts, REGISTRY},
@@ -42,7 +44,7 @@ const KERNEL_PARTS: [(&str, &str); 4] = [
     ("nftables", "nf_tables nft_chain_nat nft_ct nft_fib_inet nft_masq nft_nat nft_numgen nft_reject_inet"),
 ];
 
-/// Result of a check that needs a person.
+/// Problem or warning that a check has found.
 #[derive(Debug)]
 pub(super) struct Finding {
     /// False for a warning, which stops no command.
@@ -91,59 +93,56 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
         return vec![Finding::problem(name, "it does not run Linux, which Wharf's machines need")];
     }
     let mut findings = Vec::new();
-    let mut add =
-        |is_problem, text: &str| findings.push(Finding { is_problem, ..Finding::problem(name, text) });
+    let problem = |text: &str| Finding::problem(name, text);
+    let warning = |text: &str| Finding::warning(name, text);
     let kernel = facts.get("kernel");
     let mut numbers = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < MIN_KERNEL {
-        add(
-            true,
-            &format!(
-                "its kernel {kernel} is too old; install Linux {}.{} or newer",
-                MIN_KERNEL.0, MIN_KERNEL.1
-            ),
-        );
+        let (major, minor) = MIN_KERNEL;
+        findings.push(problem(&format!(
+            "its kernel {kernel} is too old; install Linux {major}.{minor} or newer"
+        )));
     }
     if facts.get("bits") == "32" {
-        add(true, "it has a 32-bit system; install a 64-bit one");
+        findings.push(problem("it has a 32-bit system; install a 64-bit one"));
     }
-    FEATURES
-        .iter()
-        .filter(|(feature, _)| !facts.has("feature", feature))
-        .for_each(|(_, text)| add(true, text));
+    for (feature, text) in FEATURES {
+        if !facts.has("feature", feature) {
+            findings.push(problem(text));
+        }
+    }
     if !facts.has("feature", "memory") {
         let place = facts.find("boot_options").unwrap_or("the kernel's options");
-        add(
-            false,
-            &format!("memory limits have no effect; add cgroup_enable=memory to {place}, and restart"),
-        );
+        findings.push(warning(&format!(
+            "memory limits have no effect; add cgroup_enable=memory to {place}, and restart"
+        )));
     }
     if let Some(free) =
         facts.get("free_kib").parse::<u64>().ok().map(|kib| kib / 1024).filter(|free| *free < LOW_FREE_MIB)
     {
-        add(free < MIN_FREE_MIB, &format!("only {free} MiB are free for /var/lib/wharf; free some space"));
+        let text = format!("only {free} MiB are free for /var/lib/wharf; free some space");
+        findings.push(if free < MIN_FREE_MIB { problem(&text) } else { warning(&text) });
     }
     if facts.clock_error > TOLERATED_CLOCK_ERROR {
         let error = humantime::format_duration(std::time::Duration::from_secs(facts.clock_error));
         let text = format!(
             "its clock differs from this computer's by {error}; on the wrong one, run: timedatectl set-ntp true"
         );
-        add(facts.clock_error > MAX_CLOCK_ERROR, &text);
+        findings.push(if facts.clock_error > MAX_CLOCK_ERROR { problem(&text) } else { warning(&text) });
     }
-    // The tunnels of a node keep their ports while its agent is stopped.
+    // Only the ports of new programs must be free. Even a stopped agent leaves its tunnels on their ports.
     let is_new =
         |role: &str| roles.contains(&role) && !facts.is_wanted(role) && facts.find_id(role).is_none();
     for (role, ports) in PORTS.iter().filter(|(role, _)| is_new(role)) {
         for port in ports.iter().filter(|port| facts.has("port", port)) {
-            add(
-                true,
-                &format!(
-                    "another program uses port {port}, which the {role} needs; stop it (ss -tulpn names it)"
-                ),
-            );
+            findings.push(problem(&format!(
+                "another program uses port {port}, which the {role} needs; stop it (ss -tulpn names it)"
+            )));
         }
     }
-    findings.extend(check_kernel(name, facts).filter(|_| roles.contains(&AGENT)));
+    if roles.contains(&AGENT) {
+        findings.extend(check_kernel(name, facts));
+    }
     findings
 }
 

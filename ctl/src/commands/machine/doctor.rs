@@ -52,7 +52,8 @@ pub(crate) async fn diagnose<'a>(
     if let Some(client) = client {
         let fetched = Members::fetch(client).await;
         if fetched.is_ok() {
-            // The test of the network starts proxies, so this comes first.
+            // Read the state of the proxies before the network test, because its routes start further
+            // proxies.
             report.proxy = fetch_proxy(client).await;
         }
         members = match fetched {
@@ -77,8 +78,13 @@ pub(crate) async fn diagnose<'a>(
         .machines
         .iter()
         .map(|word| members.map_or(word.as_str(), |members| members.find_destination(word)));
-    let nodes = members.iter().filter(|_| args.all).flat_map(|members| &members.nodes);
-    for destination in named.chain(nodes.filter_map(|node| node.labels.get(SSH_LABEL).map(String::as_str))) {
+    let nodes = match members {
+        Some(members) if args.all => &members.nodes[..],
+        _ => &[],
+    };
+    for destination in
+        named.chain(nodes.iter().filter_map(|node| node.labels.get(SSH_LABEL).map(String::as_str)))
+    {
         report.check_machine(&Shell::remote(destination)?, members, &controllers, args).await?;
     }
     if let Some(path) = &args.archive {
@@ -103,7 +109,10 @@ impl Report {
         let findings = checks::merge_findings(findings);
         let problems = findings.iter().filter(|finding| finding.is_problem).count();
         self.problems += problems;
-        let success = success.filter(|_| problems == 0).map(|text| format!("ok: {}", sanitize(&text)));
+        let success = match success {
+            Some(text) if problems == 0 => Some(format!("ok: {}", sanitize(&text))),
+            _ => None,
+        };
         for line in findings.into_iter().map(|finding| finding.to_string()).chain(success) {
             print_line(&line)?;
             self.lines.push(line);
@@ -241,8 +250,9 @@ impl Report {
 /// Removes what looks like a token, a key, or the password in a URL. The programs log none of these, but they
 /// quote the messages of others.
 fn hide_secrets(text: &str) -> String {
+    // First hide Wharf's tokens and the credentials in URLs.
     let hide_word = |word: &str| {
-        // These have dashes in their secrets.
+        // The secrets of tokens and codes contain dashes, so the rule for long words would miss them.
         if let Some((before, _)) = word.split_once("wharf-token-").or_else(|| word.split_once("wharf-code-"))
         {
             return Some(format!("{before}[hidden]{}", &word[word.trim_end().len()..]));
@@ -252,6 +262,7 @@ fn hide_secrets(text: &str) -> String {
     };
     let words = text.split_inclusive(char::is_whitespace);
     let text: String = words.map(|word| hide_word(word).unwrap_or_else(|| word.to_owned())).collect();
+    // Then hide every long run of letters and digits.
     let is_separator = |c: char| !c.is_ascii_alphanumeric();
     let parts = text.split_inclusive(is_separator).flat_map(|part| {
         let (word, separator) = part.split_at(part.trim_end_matches(is_separator).len());

@@ -1,4 +1,14 @@
 //! Reads the facts that a machine reports about itself.
+//!
+//! The function `print_facts` of `actions.sh` runs on the machine, and prints lines of the form `NAME=VALUE`.
+//! A name can occur several times:
+//!
+//! ```text
+//! kernel=6.1.0-18-amd64
+//! feature=systemd
+//! feature=overlay
+//! agent.state=active
+//! ```
 
 use super::{PARALLEL_MACHINES, run_all, shell::Shell};
 use crate::{
@@ -42,6 +52,7 @@ pub(super) struct Program {
     pub(super) identity: Option<Identity>,
     /// `ActiveState` of its unit.
     pub(super) state: String,
+    /// Identifies its running process, so that a restart can be noticed.
     pub(super) process: String,
     /// Path of the program that its unit starts.
     pub(super) path: String,

@@ -1,5 +1,11 @@
 //! Finds the rules that the firewall of a machine lacks, and adds them: for ufw, firewalld, and plain
 //! iptables.
+//!
+//! A `Need` is a port that a sender has to reach; the module `needs` derives them from the roles of the
+//! machines. For each need, this module builds the first packet of such a connection, and simulates the
+//! machine's rules for it, as listed in the machine's `Facts`. Nothing is sent. The needs whose packets would
+//! be refused are the firewall's `Gaps`. They can be described in a plan, reported as a warning, or closed by
+//! adding rules.
 
 mod firewalld;
 mod iptables;
@@ -114,10 +120,14 @@ impl<'a> Gaps<'a> {
         let mut gaps = Gaps { name, facts, address, needs: BTreeSet::new() };
         let rules4 = Rules::parse(facts.list("rule4"));
         let rules6 = Rules::parse(facts.list("rule6"));
-        let is_met = |need: &Need| match (facts.get("firewall"), gaps.create_packet(need)) {
-            ("firewalld", _) if need.source == Source::Containers => Zones(facts).trusts_containers(),
-            ("firewalld", packet) => Zones(facts).accepts(&packet),
-            (_, packet) => if packet.source.is_ipv4() { &rules4 } else { &rules6 }.accepts(&packet),
+        let is_met = |need: &Need| {
+            let packet = gaps.create_packet(need);
+            match facts.get("firewall") {
+                "firewalld" if need.source == Source::Containers => Zones(facts).trusts_containers(),
+                "firewalld" => Zones(facts).accepts(&packet),
+                _ if packet.source.is_ipv4() => rules4.accepts(&packet),
+                _ => rules6.accepts(&packet),
+            }
         };
         gaps.needs = needs.into_iter().filter(|need| !is_met(need)).collect();
         gaps
@@ -147,8 +157,10 @@ impl<'a> Gaps<'a> {
             self.describe_rules().join("; "),
             commands.join(" && ")
         );
-        let saving = self.facts.find("rule4_file").filter(|_| self.facts.has("firewall", "iptables"));
-        let saving = saving.map_or_else(String::new, |file| format!(", and add the rules to {file}"));
+        let saving = match self.facts.find("rule4_file") {
+            Some(file) if self.facts.has("firewall", "iptables") => format!(", and add the rules to {file}"),
+            _ => String::new(),
+        };
         (!commands.is_empty()).then(|| Finding::warning(self.name, &(text + &saving)))
     }
 
@@ -215,6 +227,8 @@ impl<'a> Gaps<'a> {
         groups
     }
 
+    /// Returns the packet with which a need is tested. Packets from private addresses are assumed to arrive
+    /// at the link with the machine's cluster address, and all others at the link of the default route.
     fn create_packet(&self, need: &Need) -> Packet<'a> {
         let default = self.facts.get("default_link");
         let own = self.facts.list_addresses().find(|(_, address)| *address == self.address);
@@ -232,62 +246,87 @@ impl<'a> Gaps<'a> {
 
     /// Returns the words of the commands that add the rules, both now and for the next start.
     fn list_commands(&self) -> Vec<Vec<String>> {
-        let split = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let mut commands = Vec::new();
-        let mut zones = BTreeMap::<&str, Vec<String>>::new();
+        let mut zone_options = BTreeMap::<&str, Vec<String>>::new();
         for (source, ports) in self.group_by_source() {
             // ufw is slow, so a rule has all ports of one protocol.
             for ports in ports.chunk_by(|first, second| first.protocol == second.protocol) {
                 let packet = self.create_packet(&Need { source: source.clone(), port: ports[0] });
-                let address = packet.source;
-                let protocol = packet.port.protocol;
-                let numbers = ports.iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",");
-                let (ufw_sender, iptables_sender) = match source {
-                    Source::Everybody => ("from any".to_owned(), String::new()),
-                    _ => (format!("from {address}"), format!("-s {address} ")),
-                };
                 match self.facts.get("firewall") {
-                    "ufw" => commands.push(split(&format!(
-                        "ufw allow {ufw_sender} to any port {numbers} proto {protocol} comment wharf"
-                    ))),
+                    "ufw" => commands.push(create_ufw_command(source, &packet, ports)),
                     "firewalld" => {
                         let zone = if *source == Source::Containers {
                             "trusted"
                         } else {
                             Zones(self.facts).find_zone(&packet)
                         };
-                        zones.entry(zone).or_default().extend(list_zone_options(source, address, ports));
+                        zone_options.entry(zone).or_default().extend(list_zone_options(
+                            source,
+                            packet.source,
+                            ports,
+                        ));
                     }
-                    _ => {
-                        let (program, family) =
-                            if address.is_ipv4() { ("iptables", "rule4") } else { ("ip6tables", "rule6") };
-                        let rule = format!(
-                            "{iptables_sender}-p {protocol} -m multiport --dports {numbers} -m comment --comment wharf -j ACCEPT"
-                        );
-                        let end = Rules::parse(self.facts.list(family)).find_end();
-                        let place =
-                            end.map_or_else(|| "-A INPUT".to_owned(), |number| format!("-I INPUT {number}"));
-                        commands.push(split(&format!("{program} -w {place} {rule}")));
-                        let file = self.facts.find(&format!("{family}_file"));
-                        commands.extend(file.map(|file| {
-                            vec!["save_rule".to_owned(), file.to_owned(), format!("-A INPUT {rule}")]
-                        }));
-                    }
+                    _ => commands.extend(self.list_iptables_commands(source, &packet, ports)),
                 }
             }
         }
-        // A reload would lose the rules that others have added for the time being.
-        for (zone, options) in zones {
-            let (links, rules): (Vec<_>, Vec<_>) =
-                options.into_iter().partition(|option| option.starts_with("--add-interface"));
-            for options in [links, rules].into_iter().filter(|options| !options.is_empty()) {
-                for program in ["firewall-cmd", "firewall-cmd --permanent"] {
-                    commands.push([split(program), vec![format!("--zone={zone}")], options.clone()].concat());
-                }
-            }
+        for (zone, options) in zone_options {
+            commands.extend(list_firewalld_commands(zone, options));
         }
         commands
     }
+
+    /// Returns the command that adds a rule before the rule that refuses everything else. If the machine
+    /// loads its rules from a file, a second command adds the rule there.
+    fn list_iptables_commands(&self, source: &Source, packet: &Packet, ports: &[Port]) -> Vec<Vec<String>> {
+        let (program, family) =
+            if packet.source.is_ipv4() { ("iptables", "rule4") } else { ("ip6tables", "rule6") };
+        let sender =
+            if *source == Source::Everybody { String::new() } else { format!("-s {} ", packet.source) };
+        let protocol = packet.port.protocol;
+        let numbers = join_numbers(ports);
+        let rule = format!(
+            "{sender}-p {protocol} -m multiport --dports {numbers} -m comment --comment wharf -j ACCEPT"
+        );
+        let place = match Rules::parse(self.facts.list(family)).find_end() {
+            Some(number) => format!("-I INPUT {number}"),
+            None => "-A INPUT".to_owned(),
+        };
+        let mut commands = vec![split_words(&format!("{program} -w {place} {rule}"))];
+        if let Some(file) = self.facts.find(&format!("{family}_file")) {
+            commands.push(vec!["save_rule".to_owned(), file.to_owned(), format!("-A INPUT {rule}")]);
+        }
+        commands
+    }
+}
+
+fn create_ufw_command(source: &Source, packet: &Packet, ports: &[Port]) -> Vec<String> {
+    let sender = if *source == Source::Everybody { "any".to_owned() } else { packet.source.to_string() };
+    let protocol = packet.port.protocol;
+    let numbers = join_numbers(ports);
+    split_words(&format!("ufw allow from {sender} to any port {numbers} proto {protocol} comment wharf"))
+}
+
+/// Returns the commands that change a zone, once for now and once permanently. A reload of the permanent
+/// settings would be shorter, but would lose the temporary rules that others have added.
+fn list_firewalld_commands(zone: &str, options: Vec<String>) -> Vec<Vec<String>> {
+    let (links, rules): (Vec<_>, Vec<_>) =
+        options.into_iter().partition(|option| option.starts_with("--add-interface"));
+    let mut commands = Vec::new();
+    for options in [links, rules].into_iter().filter(|options| !options.is_empty()) {
+        for program in ["firewall-cmd", "firewall-cmd --permanent"] {
+            commands.push([split_words(program), vec![format!("--zone={zone}")], options.clone()].concat());
+        }
+    }
+    commands
+}
+
+fn join_numbers(ports: &[Port]) -> String {
+    ports.iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",")
+}
+
+fn split_words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Returns the options of `firewall-cmd` that open ports for a sender with this address.

@@ -53,8 +53,8 @@ impl Members {
             .find(|controller| self.owns(facts) && facts.find_id(CONTROLLER) == Some(&controller.id))
     }
 
-    /// Returns the destination for a word of the user: the destination of the node with this name, or else
-    /// the word itself.
+    /// Returns the `ssh` destination for a machine that the user has named. If `word` is the name of a node,
+    /// that is the destination in the node's label. Otherwise it is `word` itself.
     pub(super) fn find_destination<'a>(&'a self, word: &'a str) -> &'a str {
         let node = self.nodes.iter().find(|node| node.name == word);
         node.and_then(|node| node.labels.get(SSH_LABEL)).map_or(word, String::as_str)

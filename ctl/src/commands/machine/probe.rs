@@ -1,9 +1,13 @@
-//! Tries what users do, with a temporary stack: connections between containers, names, published ports,
-//! routes and builds.
+//! Tests the network of nodes end to end, with a temporary stack: connections between containers, DNS names,
+//! published ports, routes and builds. `wharf machine add` and `wharf doctor` run it.
+//!
+//! Each node gets a `Station` of two containers: a web *server* in the stack's network, and an *observer* in
+//! the node's own network. The tests run commands in them. The stations form a ring, and each tests its
+//! neighbours, so the effort grows linearly with the nodes. The first round tests the basics. The second
+//! round only runs the tests whose prerequisites have passed, so that a fault is reported with its cause.
 //!
 //! The test needs no registry, and works for every processor: its image has only data and links, and the
-//! containers run the busybox of their node. Each step runs only if the steps that it builds on have passed,
-//! so a fault is reported with its cause.
+//! containers run the busybox of their node.
 
 mod connections;
 mod names;
@@ -89,6 +93,7 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
     if nodes.is_empty() {
         return Ok(Outcome::default());
     }
+    // Remove the stacks that interrupted tests have left.
     for stack in into_stacks(client.get(&list_request(Kind::Stack)).await?) {
         let random = stack.name.strip_prefix(STACK_PREFIX).unwrap_or_default();
         let is_probe = random.len() == RANDOM_DIGITS && random.chars().all(|c| c.is_ascii_hexdigit());
@@ -167,40 +172,38 @@ impl Probe<'_> {
         }
         outcome.tested = stations.iter().map(|station| station.node.name.clone()).collect();
 
-        // The steps run at the same time, because each failure takes a while.
-        let pairs = list_pairs(stations.len());
-        let (forwarding, paths, names) = tokio::try_join!(
-            run_all(stations.iter().map(Station::test_forwarding)),
-            run_all(pairs.iter().map(|(from, to)| stations[*from].test_path(&stations[*to]))),
-            run_all(stations.iter().map(Station::test_service_name)),
-        )?;
-        let is_connected = forwarding.iter().chain(&paths).all(Option::is_none);
-        let paths = pairs
-            .iter()
-            .zip(paths)
-            .filter(|((from, to), _)| forwarding[*from].is_none() && forwarding[*to].is_none());
-        outcome.findings.extend(paths.filter_map(|(_, finding)| finding));
-        let resolving: Vec<usize> =
-            (0..stations.len()).filter(|position| names[*position].is_none()).collect();
-        outcome.findings.extend(forwarding.into_iter().chain(names).flatten());
+        let basics = test_basics(&stations, &mut outcome.findings).await?;
+        self.test_features(&stations, &basics, outcome).await
+    }
 
-        let connected = if is_connected { &stations[..] } else { &[] };
+    /// Second round: tests outside names and builds, virtual IPs, published ports and routes, as far as
+    /// `basics` allows. The tests run concurrently, because each failure takes a while.
+    async fn test_features(
+        &self,
+        stations: &[Station<'_>],
+        basics: &Basics,
+        mut outcome: Outcome,
+    ) -> Result<Outcome> {
+        let resolving = &basics.resolving[..];
+        let connected = if basics.is_connected { stations } else { &[] };
+        let connected_and_resolving = if basics.is_connected { resolving } else { &[] };
         let find_next = |position: usize, step: usize| &stations[(position + step) % stations.len()];
         let test_service = |position: &usize| stations[*position].test_service(find_next(*position, 1));
         let test_port = |position: usize| {
-            let third = Some(find_next(position, 2)).filter(|_| stations.len() > 2);
+            let third = (stations.len() > 2).then(|| find_next(position, 2));
             stations[position].test_port(find_next(position, 1), third)
         };
         let (names, services, ports, (routes, has_routes)) = tokio::try_join!(
             run_all(resolving.iter().map(|position| stations[*position].test_other_names())),
-            run_all(resolving.iter().filter(|_| is_connected).map(test_service)),
+            run_all(connected_and_resolving.iter().map(test_service)),
             run_all((0..connected.len()).map(test_port)),
             self.test_routes(connected),
         )?;
         let has_builds = names.iter().all(Vec::is_empty);
-        outcome.findings.extend(
-            names.into_iter().flatten().chain(services.into_iter().chain(ports).flatten()).chain(routes),
-        );
+        outcome.findings.extend(names.into_iter().flatten());
+        outcome.findings.extend(services.into_iter().flatten());
+        outcome.findings.extend(ports.into_iter().flatten());
+        outcome.findings.extend(routes);
         Ok(Outcome { has_routes, has_builds, ..outcome })
     }
 
@@ -313,6 +316,35 @@ impl Probe<'_> {
     }
 }
 
+/// Result of the first round of tests.
+struct Basics {
+    /// True if all nodes forward packets, and all tested pairs of containers reach each other.
+    is_connected: bool,
+    /// Positions of the stations that resolve the names of services.
+    resolving: Vec<usize>,
+}
+
+/// First round: tests forwarding, the paths between containers, and the names of services. Each test returns
+/// a finding if it fails. The tests run concurrently, because each failure takes a while.
+async fn test_basics(stations: &[Station<'_>], findings: &mut Vec<Finding>) -> Result<Basics> {
+    let pairs = list_pairs(stations.len());
+    let (forwarding, paths, names) = tokio::try_join!(
+        run_all(stations.iter().map(Station::test_forwarding)),
+        run_all(pairs.iter().map(|(from, to)| stations[*from].test_path(&stations[*to]))),
+        run_all(stations.iter().map(Station::test_service_name)),
+    )?;
+    let is_connected = forwarding.iter().chain(&paths).all(Option::is_none);
+    let resolving = (0..stations.len()).filter(|position| names[*position].is_none()).collect();
+    for ((from, to), finding) in pairs.iter().zip(paths) {
+        // If a node does not forward, its broken paths are only a consequence.
+        if forwarding[*from].is_none() && forwarding[*to].is_none() {
+            findings.extend(finding);
+        }
+    }
+    findings.extend(forwarding.into_iter().chain(names).flatten());
+    Ok(Basics { is_connected, resolving })
+}
+
 /// Repeats an attempt until its result is good, or for `CONNECT_TIMEOUT`. Returns the last result.
 async fn retry<T>(attempt: impl AsyncFn() -> Result<T>, is_good: impl Fn(&T) -> bool) -> Result<T> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
@@ -350,7 +382,7 @@ fn name_route(node: &Node, stack: &str) -> String {
     format!("{}.{stack}.internal", name_server(node))
 }
 
-/// A server also needs its address.
+/// Returns whether a task runs. A server must also have its address.
 fn is_started(task: &Task) -> bool {
     task.state() == Some(TaskState::Running)
         && (!task.addresses.is_empty() || task.service.contains(OBSERVER_PREFIX))

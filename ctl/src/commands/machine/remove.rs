@@ -1,5 +1,11 @@
 //! `wharf machine rm`: drains a machine, takes it out of the cluster, and cleans it up.
 //!
+//! 1. Verify that the machine is the member that it claims to be.
+//! 2. Print the plan. Refuse if data would be left behind or tasks would stay down ("losses"), unless
+//!    `--force` is given.
+//! 3. Drain its node, remove its controller, and then remove its node.
+//! 4. Check that the cluster works without the machine, and only then delete the machine's data.
+//!
 //! The machine keeps its identities until the last step, so that a second run finds what is left to do.
 
 use super::{
@@ -41,13 +47,15 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     }
     let node = members.find_node(facts);
     let controller = members.find_controller(facts);
-    for (role, _) in
-        [(AGENT, node.is_some()), (CONTROLLER, controller.is_some())].iter().filter(|role| role.1)
-    {
+    for (role, is_member) in [(AGENT, node.is_some()), (CONTROLLER, controller.is_some())] {
+        if !is_member {
+            continue;
+        }
         let proven = proof::verify(shell, facts, role, &client.credentials.get()).await;
         proven.map_err(|failure| refuse(format!("{}\n{DISTRUST_ADVICE}", failure.message)))?;
     }
 
+    // Print the plan for the node, the controller and the registry.
     let mut losses = Vec::new();
     if let Some(node) = node {
         check_containers(client, node).await.map_err(|failure| refuse(failure.message))?;
@@ -91,8 +99,8 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         if let Some(node) = node {
             drain(client, node, args, wait_timeout).await?;
         }
-        // The controller goes before the node, because the cluster can still refuse that. It must run until
-        // it is removed.
+        // Remove the controller before the node, because the cluster can still refuse that. The controller's
+        // process must keep running until it is removed.
         if let Some(controller) = controller {
             if let Some(reason) =
                 find_refusal(&args.machine, &shell.name, facts, &Members::fetch(client).await?)

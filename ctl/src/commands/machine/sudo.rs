@@ -42,12 +42,15 @@ impl Dialog {
         Dialog(PREVIOUS.lock().await)
     }
 
-    /// A machine learns the password that it gets, so it gets the password of another machine only if the
-    /// user says so.
+    /// Asks for the password of a machine. An empty answer selects the previous machine's password. That
+    /// password is never tried automatically, because a machine learns each password that is sent to it.
     pub(super) async fn ask(&self, name: &str) -> Result<String> {
         let hint = self.0.as_ref().map_or_else(String::new, |(other, _)| format!(" (Enter: as for {other})"));
         let answer = prompt(&format!("Password of sudo for {name}{hint}: "), Echo::Hidden).await?;
-        Ok(self.0.as_ref().filter(|_| answer.is_empty()).map_or(answer, |(_, password)| password.clone()))
+        match &*self.0 {
+            Some((_, previous)) if answer.is_empty() => Ok(previous.clone()),
+            _ => Ok(answer),
+        }
     }
 
     pub(super) fn remember(&mut self, name: &str, password: &str) {

@@ -1,8 +1,10 @@
-//! `wharf upgrade`: installs a release on all machines of a cluster, one after the other.
+//! `wharf upgrade`: installs a release on all machines of a cluster through SSH, one after the other.
 //!
-//! The first round installs the programs, and restarts controllers and agents. The controllers keep the
-//! feature level, so the previous version can still read all data. The second round lets the level rise, and
-//! restarts the registries.
+//! 1. Prepare: find all machines, take a lock against other upgrades, and plan the work of each machine.
+//! 2. Stage: copy the packages, try their programs, and back up the cluster. No machine has changed yet.
+//! 3. Install the programs, and restart controllers and agents. The controllers keep the feature level, so
+//!    the previous version can still read all data, and the user can go back.
+//! 4. Finish: restart the controllers so that the level can rise, and the registries. This cannot be undone.
 
 mod health;
 mod plan;
@@ -37,25 +39,8 @@ struct Step {
 
 pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
     let release = Release::new(&args.from);
-    let prepared = async {
-        let members = Members::fetch(client).await?;
-        let mut machines = find_machines(&members, args).await?;
-        let lock = lock_cluster(&machines, &members).await?;
-        // Another upgrade may have worked until now.
-        run_all(machines.iter_mut().map(Machine::refresh)).await?;
-        machines.sort_by_key(|machine| plan::rank(&machine.facts, &members));
-        let steps = run_all(machines.into_iter().map(|machine| plan_step(machine, &release))).await?;
-        if let Some(other) = steps.iter().find(|step| step.package.version != steps[0].package.version) {
-            let first = &steps[0].package.name;
-            let second = &other.package.name;
-            return Err(Failure::failed(format!(
-                "the release has two versions, {first} and {second}; list only one in SHA256SUMS"
-            )));
-        }
-        steps.iter().try_for_each(|step| step.check_upgraded_node(&members))?;
-        Ok((lock, steps))
-    };
-    let (_lock, steps) = prepared.await.map_err(|failure| advise(failure, UNCHANGED))?;
+    let (_lock, steps) =
+        prepare(client, args, &release).await.map_err(|failure| advise(failure, UNCHANGED))?;
     let version = steps.first().map_or("", |step| &step.package.version);
     let restarting: Vec<&Step> = steps.iter().filter(|step| step.work.restarts).collect();
     let finishing: Vec<&Step> = steps.iter().filter(|step| step.work.finishes && !args.no_finish).collect();
@@ -107,6 +92,26 @@ pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
     print_line(&format!("the machines run version {version}"))
 }
 
+/// Locks the cluster, and returns the lock and the steps in the order in which they have to run.
+async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(RunningAction, Vec<Step>)> {
+    let members = Members::fetch(client).await?;
+    let mut machines = find_machines(&members, args).await?;
+    let lock = lock_cluster(&machines, &members).await?;
+    // Another upgrade may have changed the machines before the lock was taken.
+    run_all(machines.iter_mut().map(Machine::refresh)).await?;
+    machines.sort_by_key(|machine| plan::rank(&machine.facts, &members));
+    let steps = run_all(machines.into_iter().map(|machine| plan_step(machine, release))).await?;
+    if let Some(other) = steps.iter().find(|step| step.package.version != steps[0].package.version) {
+        let first = &steps[0].package.name;
+        let second = &other.package.name;
+        return Err(Failure::failed(format!(
+            "the release has two versions, {first} and {second}; list only one in SHA256SUMS"
+        )));
+    }
+    steps.iter().try_for_each(|step| step.check_upgraded_node(&members))?;
+    Ok((lock, steps))
+}
+
 /// Logs in to the machines of all members, except the skipped ones.
 async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>> {
     if let Some(unknown) = args.skip.iter().find(|name| members.nodes.iter().all(|node| node.name != **name))
@@ -156,8 +161,8 @@ async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>
     Ok(machines)
 }
 
-/// Keeps two upgrades from restarting controllers at the same time. All of them choose the same machine for
-/// the lock.
+/// Takes a lock that keeps two upgrades from restarting controllers at the same time. The lock is on the
+/// machine of the controller with the lowest id, and is held until the result is dropped.
 async fn lock_cluster(machines: &[Machine], members: &Members) -> Result<RunningAction> {
     let controllers =
         machines.iter().filter_map(|machine| Some((&members.find_controller(&machine.facts)?.id, machine)));

@@ -1,5 +1,8 @@
-//! Records the addresses at which this computer reaches the machines. In a cloud, they often differ from the
-//! machines' own.
+//! Records the addresses at which this computer reaches the machines.
+//!
+//! A cloud machine often knows only its private address, while the user reaches it at a public one: its
+//! *outer* address. `ssh` knows that address. It is stored in a label of the machine's node, and, for
+//! controllers, in the user's context and in the controllers' certificates.
 
 use crate::{
     client::{Client, request_id},
@@ -108,8 +111,10 @@ async fn find_working_address(
 ) -> Option<String> {
     let credentials = &client.credentials.get();
     let attempts = addresses.iter().map(|address| {
-        async move { fetch_certificate(address, Role::Controller, credentials).await.map(|_| address.clone()) }
-            .boxed_local()
+        let attempt = async move {
+            fetch_certificate(address, Role::Controller, credentials).await.and(Ok(address.clone()))
+        };
+        attempt.boxed_local()
     });
     let found = select_ok(attempts).await.ok().map(|(address, _)| address);
     if found.is_none() {

@@ -1,4 +1,8 @@
-//! Starts more controllers on nodes, once there are enough machines.
+//! Part of `wharf machine add`: starts more controllers on nodes, once there are enough machines.
+//!
+//! With `--controllers N`, too few suitable machines are an error. Without it, the command offers three
+//! controllers as soon as the cluster has three nodes. Either all missing controllers are started or none.
+//! Only machines that the command names get a controller, because a controller holds the keys of the cluster.
 
 use super::{Addition, addresses, reject_problems};
 use crate::{
@@ -21,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 
 /// Smallest number of controllers that survives the loss of one.
-const OFFERED: usize = 3;
+const DEFAULT_CONTROLLERS: usize = 3;
 
 /// Returns the line of the plan about controllers, if more are to come.
 pub(super) fn describe_plan(
@@ -29,7 +33,7 @@ pub(super) fn describe_plan(
     additions: &[Addition],
     members: Option<&Members>,
 ) -> Result<Option<String>> {
-    let wanted = args.controllers.unwrap_or(OFFERED);
+    let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
     let (nodes, controllers) =
         members.map_or((0, 1), |members| (members.nodes.len(), members.controllers.len()));
     let is_new = |addition: &&Addition| members.is_none() || addition.machine.facts.find_id(AGENT).is_none();
@@ -38,18 +42,20 @@ pub(super) fn describe_plan(
     let machines = additions.iter().skip(usize::from(members.is_none())).map(|addition| &addition.machine);
     let candidates = machines.filter(|machine| machine.facts.find_id(CONTROLLER).is_none());
     let candidates: Vec<&str> = candidates.map(|machine| machine.shell.name.as_str()).collect();
-    let missing = wanted.saturating_sub(controllers);
+    let missing = target_count.saturating_sub(controllers);
     let names = candidates.join(", ");
     let place = if candidates.len() == missing { names } else { format!("{missing} of {names}") };
+    if missing == 0 {
+        return Ok(None);
+    }
     match args.controllers {
-        _ if missing == 0 => Ok(None),
         Some(_) if candidates.len() < missing => Err(Failure::usage(format!(
-            "{wanted} controllers need {missing} more machines; name them in this command, also those that have joined already"
+            "{target_count} controllers need {missing} more machines; name them in this command, also those that have joined already"
         ))),
-        Some(_) => Ok(Some(format!("then: start controllers on {place}, so that there are {wanted}"))),
-        None if nodes < wanted || candidates.len() < missing => Ok(None),
+        Some(_) => Ok(Some(format!("then: start controllers on {place}, so that there are {target_count}"))),
+        None if nodes < target_count || candidates.len() < missing => Ok(None),
         None => Ok(Some(format!(
-            "then: offer to run {wanted} controllers, the new ones on {place} (--yes accepts that, --controllers 1 declines it)"
+            "then: offer to run {target_count} controllers, the new ones on {place} (--yes accepts that, --controllers 1 declines it)"
         ))),
     }
 }
@@ -64,7 +70,7 @@ pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: 
 
 /// Starts the controllers that are missing.
 async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
-    let wanted = args.controllers.unwrap_or(OFFERED);
+    let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
     let members = Members::fetch(client).await?;
     // An earlier attempt may have stopped while a controller was joining.
     for machine in added.iter().filter(|machine| {
@@ -72,29 +78,33 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     }) {
         join(client, machine).await?;
     }
-    let missing = wanted.saturating_sub(members.controllers.len());
-    if missing == 0 || (args.controllers.is_none() && members.nodes.len() < wanted) {
+    let missing = target_count.saturating_sub(members.controllers.len());
+    if missing == 0 || (args.controllers.is_none() && members.nodes.len() < target_count) {
         return Ok(());
     }
     let chosen = choose(&members, added, missing).await?;
     // Two controllers are worse than one: the loss of either stops the cluster.
     if chosen.len() < missing {
         let text = format!(
-            "no controller was added; for {wanted} of them, name {missing} suitable machines: wharf machine add --controllers \
-             {wanted} MACHINE..."
+            "no controller was added; for {target_count} of them, name {missing} suitable machines: wharf machine add --controllers \
+             {target_count} MACHINE..."
         );
         return if args.controllers.is_some() { Err(Failure::failed(text)) } else { print_line(&text) };
     }
     let names = chosen.iter().map(|machine| machine.shell.name.as_str()).collect::<Vec<_>>().join(" and ");
     let question = format!(
-        "With {wanted} controllers, the cluster survives the loss of a machine. Start a controller on {names}?"
+        "With {target_count} controllers, the cluster survives the loss of a machine. Start a controller on {names}?"
     );
     let gaps: Vec<(&Machine, Gaps<'_>)> =
         chosen.iter().filter_map(|machine| Some((machine, find_gaps(machine, &members)?))).collect();
     let rules: Vec<String> = gaps.iter().flat_map(|(_, gaps)| gaps.describe_plan()).collect();
     rules.iter().try_for_each(|line| print_line(line))?;
-    if confirm(&question, args.yes || (args.controllers.is_some() && rules.is_empty())).await.is_err() {
-        return print_line(&format!("to add them later, repeat this command with --controllers {wanted}"));
+    // With `--controllers`, the user has already confirmed the controllers, but not any new firewall rules.
+    let is_confirmed = args.yes || (args.controllers.is_some() && rules.is_empty());
+    if confirm(&question, is_confirmed).await.is_err() {
+        return print_line(&format!(
+            "to add them later, repeat this command with --controllers {target_count}"
+        ));
     }
     let warnings = run_all(gaps.iter().map(|(machine, gaps)| gaps.close(machine))).await?;
     reject_problems(&warnings.into_iter().flatten().collect::<Vec<_>>())?;
@@ -133,6 +143,7 @@ fn find_gaps<'a>(Machine { shell, facts }: &'a Machine, members: &Members) -> Op
     Some(Gaps::find(&shell.name, facts, host.address, needs.concat()))
 }
 
+/// Returns why a machine cannot run a controller, or `None` if it can.
 fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String> {
     let Some(description) = members.find_node(facts).and_then(|node| node.description.as_ref()) else {
         return Some(format!("{name}: it is not a node of this cluster"));

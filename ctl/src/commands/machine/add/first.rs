@@ -29,7 +29,8 @@ pub(super) fn find_new_context(options: GlobalOptions<'_>) -> Result<Option<Stri
 /// Creates the cluster unless it exists, and saves its context.
 pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
     let Machine { shell, facts } = &first.machine;
-    // A controller that has joined others must not get a registry.
+    // The machine founds the cluster unless its controller has joined an existing one. In that case, only the
+    // context is created, and no registry.
     let is_founder = facts.find_id(CONTROLLER).is_none() || facts.has("feature", "bootstrap");
     if is_founder {
         eprintln!("{}: starting the cluster", shell.name);
@@ -46,8 +47,10 @@ pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
         ))
     })?;
     name.clone_into(&mut context.name);
-    let host = context.addresses.first().and_then(|address| address.rsplit_once(':')).map(|(host, _)| host);
-    let registry = host.filter(|_| is_founder).map(|host| format!("{host}:{REGISTRY_PORT}"));
+    let registry = match context.addresses.first().and_then(|address| address.rsplit_once(':')) {
+        Some((host, _)) if is_founder => Some(format!("{host}:{REGISTRY_PORT}")),
+        _ => None,
+    };
     let reported = context.addresses.clone();
     // In a cloud, this computer often reaches only the public address, which the machine does not know.
     let public = shell.find_host().await.map(|host| format_address(&host, CONTROLLER_PORT));

@@ -1,5 +1,16 @@
-//! Makes sure that the machines reach each other's ports before anything is installed: adds the rules that
-//! their own firewalls lack, and sends packets to find the firewalls between them.
+//! Part of `wharf machine add`: makes sure that the machines reach each other's ports before anything is
+//! installed.
+//!
+//! Two kinds of firewalls can be in the way. The rules of a machine's own firewall can be read, and the
+//! missing ones (its `Gaps`) are added. A firewall between the machines, such as that of a cloud, can only be
+//! detected by sending packets. So the ports are probed in two rounds:
+//!
+//! 1. `check`, before the user confirms: the ports that the machines' own firewalls already allow.
+//! 2. `apply`, after adding the rules: the ports that these rules have opened.
+//!
+//! For a probe, the target listens on its ports, and each source sends the number of the `Path` to it. The
+//! source prints the numbers of its successful TCP connections, and the target prints the numbers that it has
+//! received. A path whose number nobody prints is blocked.
 
 use super::{Addition, reject_problems};
 use crate::{
@@ -12,6 +23,7 @@ use crate::{
         },
         members::{Members, SSH_LABEL},
         run_all,
+        shell::RunningAction,
     },
     failure::Result,
 };
@@ -29,6 +41,8 @@ use wharf_proto::v1::ProxyDescription;
 
 /// Number of existing machines with which the new ones exchange packets.
 const TRIED_OLD_MACHINES: usize = 3;
+/// Position of the machine that creates a new cluster.
+const FOUNDER: usize = 0;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const OPEN_ADVICE: &str =
     "open it in the firewall of the cloud or the router, or in the machine's own rules of nftables";
@@ -37,11 +51,13 @@ const OPEN_ADVICE: &str =
 pub(super) struct PortPlan<'a> {
     /// The named machines, and then the existing ones.
     parties: Vec<Party<'a>>,
+    /// Number of parties that the command names.
     named: usize,
     /// Addresses of the existing controllers.
     controllers: Vec<String>,
 }
 
+/// Machine that takes part in the plan, with the rules that its firewall lacks.
 struct Party<'a> {
     machine: &'a Machine,
     host: Host,
@@ -55,7 +71,7 @@ struct Path {
     port: Port,
 }
 
-/// Tells which ports are tried.
+/// Ports that a round of probes covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Selection {
     /// The machines' own firewalls allow them already.
@@ -67,7 +83,10 @@ enum Selection {
 /// Logs in to the machines of the existing nodes if a new one joins, because their firewalls must admit it.
 pub(super) async fn inspect_members(additions: &[Addition], members: Option<&Members>) -> Vec<Machine> {
     let has_new = additions.iter().any(|addition| addition.machine.facts.find_id(AGENT).is_none());
-    let Some(members) = members.filter(|_| has_new) else { return Vec::new() };
+    let Some(members) = members else { return Vec::new() };
+    if !has_new {
+        return Vec::new();
+    }
     let is_named =
         |id: &str| additions.iter().any(|addition| addition.machine.facts.find_id(AGENT) == Some(id));
     let others = members.nodes.iter().filter(|node| !is_named(&node.id));
@@ -164,13 +183,9 @@ impl<'a> PortPlan<'a> {
         reject_problems(&findings)
     }
 
+    /// Returns the paths that the cluster needs and that can be probed in this round.
     fn list_paths(&self, selection: Selection) -> Vec<Path> {
-        // If the controllers have public addresses, equal private addresses may belong to different networks.
-        let founder =
-            self.parties.first().filter(|_| self.controllers.is_empty()).map(|party| party.host.address);
-        let controllers =
-            self.controllers.iter().filter_map(|address| address.rsplit_once(':')?.0.parse().ok());
-        let is_private_cluster = controllers.chain(founder).any(is_private);
+        let is_private_cluster = self.has_private_controller();
         let parties = || self.parties.iter().take(self.named + TRIED_OLD_MACHINES).enumerate();
         let mut paths = Vec::new();
         for ((source, from), (target, to)) in parties().flat_map(|from| parties().map(move |to| (from, to))) {
@@ -181,8 +196,9 @@ impl<'a> PortPlan<'a> {
                 !is_private(to.host.address) || (is_private_cluster && from.host.is_next_to(&to.host));
             for port in from.host.list_used_ports(&to.host) {
                 let is_opened = to.gaps.blocks(&from.host.name, port);
-                // The tunnel of a node tells nobody whether a packet has arrived. `check_connections` tries
-                // the controllers.
+                // If a program already listens on the port, only TCP can be probed, because a node's UDP
+                // tunnel does not report what it receives. Existing controllers are probed by
+                // `check_connections` instead.
                 let can_try = if to.has_listener(port) {
                     !port.is_udp() && (port != CONTROLLER_PORT || self.controllers.is_empty())
                 } else {
@@ -197,28 +213,38 @@ impl<'a> PortPlan<'a> {
         paths
     }
 
+    /// Returns the machine that creates the cluster, unless the cluster exists.
+    fn find_founder(&self) -> Option<&Party<'a>> {
+        if self.controllers.is_empty() { self.parties.first() } else { None }
+    }
+
+    /// Returns whether a controller has a private address. If all have public addresses, similar private
+    /// addresses of two machines may belong to different networks.
+    fn has_private_controller(&self) -> bool {
+        let controllers =
+            self.controllers.iter().filter_map(|address| address.rsplit_once(':')?.0.parse().ok());
+        controllers.chain(self.find_founder().map(|party| party.host.address)).any(is_private)
+    }
+
+    /// Probes the ports of one round, and returns a finding for each blocked port.
     async fn try_ports(&self, selection: Selection) -> Result<Vec<Finding>> {
         let paths = self.list_paths(selection);
-        let founder = self.parties.first().filter(|party| {
+        // This computer also has to reach the controller of a new cluster.
+        let founder = self.find_founder().filter(|party| {
             let is_opened = party
                 .gaps
                 .needs
                 .iter()
                 .any(|need| matches!(need.source, Source::Client(_)) && need.port == CONTROLLER_PORT);
-            self.controllers.is_empty() && is_opened == (selection == Selection::Opened)
+            is_opened == (selection == Selection::Opened)
         });
-        let mut wanted: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
-        let ports =
-            paths.iter().map(|path| (path.target, path.port)).chain(founder.map(|_| (0, CONTROLLER_PORT)));
-        for (target, port) in ports.filter(|(target, port)| !self.parties[*target].has_listener(*port)) {
-            wanted.entry(target).or_default().insert(port.to_string());
+        let mut targets: Vec<(usize, Port)> = paths.iter().map(|path| (path.target, path.port)).collect();
+        if founder.is_some() {
+            targets.push((FOUNDER, CONTROLLER_PORT));
         }
-        let listeners = run_all(wanted.iter().map(async |(target, ports)| {
-            let words: Vec<&str> =
-                ["receive_packets"].into_iter().chain(ports.iter().map(String::as_str)).collect();
-            Ok((*target, self.parties[*target].machine.shell.start(&words).await?))
-        }))
-        .await?;
+        let listeners = self.start_listeners(targets).await?;
+
+        // The first line of a listener names the ports that it could open. Other ports cannot be probed.
         let is_listening = |target: usize, port: Port| {
             let has_started = |line: &str| line.split(' ').any(|found| found == port.to_string());
             self.parties[target].has_listener(port)
@@ -226,22 +252,54 @@ impl<'a> PortPlan<'a> {
         };
         let paths: Vec<Path> =
             paths.into_iter().filter(|path| is_listening(path.target, path.port)).collect();
+        let founder =
+            if founder.is_some() && is_listening(FOUNDER, CONTROLLER_PORT) { founder } else { None };
 
         let sent = run_all((0..self.parties.len()).map(|source| self.send_packets(source, &paths)));
-        let own = join_all(founder.filter(|_| is_listening(0, CONTROLLER_PORT)).map(Party::check_from_here));
-        let (sent, own) = tokio::join!(sent, own);
+        let from_here = join_all(founder.map(Party::check_from_here));
+        let (sent, from_here) = tokio::join!(sent, from_here);
         let received = run_all(listeners.into_iter().map(|(_, listener)| listener.finish())).await?;
-        let outputs = [sent?, received].concat();
-        let arrived: BTreeSet<usize> =
-            outputs.iter().flat_map(|text| text.lines()).filter_map(|line| line.parse().ok()).collect();
-        let mut closed: BTreeMap<(usize, Port), Vec<&Host>> = BTreeMap::new();
-        for (_, path) in paths.iter().enumerate().filter(|(number, _)| !arrived.contains(number)) {
-            closed.entry((path.target, path.port)).or_default().push(&self.parties[path.source].host);
+
+        let mut findings = self.report_blocked_paths(&paths, &[sent?, received].concat());
+        findings.extend(from_here.into_iter().flatten());
+        Ok(findings)
+    }
+
+    /// Starts a temporary listener on each target machine, for its ports on which no program listens yet.
+    /// Returns the listeners with the positions of their machines.
+    async fn start_listeners(&self, targets: Vec<(usize, Port)>) -> Result<Vec<(usize, RunningAction)>> {
+        let mut ports_by_target: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
+        for (target, port) in targets {
+            if !self.parties[target].has_listener(port) {
+                ports_by_target.entry(target).or_default().insert(port.to_string());
+            }
         }
-        let findings = closed
+        run_all(ports_by_target.iter().map(async |(target, ports)| {
+            let words: Vec<&str> =
+                ["receive_packets"].into_iter().chain(ports.iter().map(String::as_str)).collect();
+            Ok((*target, self.parties[*target].machine.shell.start(&words).await?))
+        }))
+        .await
+    }
+
+    /// Returns a finding for each port that some paths do not reach. `outputs` list the numbers of the open
+    /// paths.
+    fn report_blocked_paths(&self, paths: &[Path], outputs: &[String]) -> Vec<Finding> {
+        let open_paths: BTreeSet<usize> =
+            outputs.iter().flat_map(|text| text.lines()).filter_map(|line| line.parse().ok()).collect();
+        let mut blocked_sources: BTreeMap<(usize, Port), Vec<&Host>> = BTreeMap::new();
+        for (number, path) in paths.iter().enumerate() {
+            if !open_paths.contains(&number) {
+                blocked_sources
+                    .entry((path.target, path.port))
+                    .or_default()
+                    .push(&self.parties[path.source].host);
+            }
+        }
+        blocked_sources
             .iter()
-            .map(|((target, port), sources)| self.parties[*target].report_closed(*port, sources));
-        Ok(findings.chain(own.into_iter().flatten()).collect())
+            .map(|((target, port), sources)| self.parties[*target].report_closed(*port, sources))
+            .collect()
     }
 
     /// Returns the numbers of the TCP paths that are open, one in each line.
@@ -265,7 +323,8 @@ impl Party<'_> {
         self.machine.facts.has("port", &port.to_string())
     }
 
-    /// Only a warning, because the user may plan to use a tunnel.
+    /// Checks that this computer reaches the port of the machine's controller. A failure is only a warning,
+    /// because the user may plan to use a tunnel.
     async fn check_from_here(&self) -> Option<Finding> {
         let Machine { shell, .. } = self.machine;
         for host in shell.find_host().await.into_iter().chain([self.host.address.to_string()]) {
@@ -311,7 +370,10 @@ async fn create_host(addition: &Addition, is_first: bool, proxy: Option<&ProxyDe
     let roles: Vec<&str> = [CONTROLLER, AGENT, REGISTRY].into_iter().filter(is_planned).collect();
 
     // With --address, the route to the controllers may begin at another address.
-    let mut outer: Vec<Ipv4Addr> = facts.get("address").parse().into_iter().filter(|_| !is_first).collect();
+    let mut outer: Vec<Ipv4Addr> = Vec::new();
+    if !is_first && let Ok(route_source) = facts.get("address").parse() {
+        outer.push(route_source);
+    }
     // If ssh reaches the machine at an address that it does not have, that is the address of its NAT gateway.
     if let Some(name) = shell.find_host().await {
         let found = lookup_host((name, 0)).await.into_iter().flatten();

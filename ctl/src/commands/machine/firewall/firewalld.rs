@@ -1,4 +1,12 @@
-//! Finds out what the zones of firewalld do with the first packet of a connection. Pure.
+//! Simulates what the zones of firewalld do with the first packet of a connection. It reads only these facts
+//! of the machine, and has no side effects:
+//!
+//! ```text
+//! default_zone=public
+//! zone=public interfaces: eth0
+//! zone=public ports: 7481-7483/udp
+//! service=https 443/tcp
+//! ```
 
 use super::{Packet, covers_address, covers_port};
 use crate::commands::machine::facts::Facts;
@@ -30,11 +38,13 @@ impl<'a> Zones<'a> {
         let list = |key| self.list(key).filter(move |(found, _)| *found == zone).map(|(_, value)| value);
         let rules = self.0.list("zone").filter_map(|line| line.strip_prefix(zone)?.strip_prefix(" rule "));
         let verdicts: Vec<bool> = rules.filter_map(|rule| self.apply_rich_rule(rule, packet)).collect();
-        !verdicts.contains(&false)
-            && (!verdicts.is_empty()
-                || self.accepts_all(zone)
-                || list("ports:").any(|port| covers(port, packet))
-                || list("services:").any(|service| self.has_port(service, packet)))
+        // Rich rules come first, and a refusal wins over an acceptance.
+        if !verdicts.is_empty() {
+            return !verdicts.contains(&false);
+        }
+        self.accepts_all(zone)
+            || list("ports:").any(|port| covers(port, packet))
+            || list("services:").any(|service| self.has_port(service, packet))
     }
 
     fn accepts_all(&self, zone: &str) -> bool {

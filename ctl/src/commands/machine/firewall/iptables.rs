@@ -1,5 +1,5 @@
-//! Finds out what the rules of `iptables -S` do with the first packet of a connection. ufw also works through
-//! such rules. Pure.
+//! Simulates what the rules that `iptables -S` prints do with the first packet of a connection. ufw also
+//! works through such rules. It has no side effects.
 
 use super::{Packet, covers_address, covers_port};
 use std::net::IpAddr;
@@ -85,6 +85,7 @@ fn find_target<'a>(words: &'a [String], packet: &Packet) -> Option<(&'a str, &'a
             // The agent turns off connection tracking for the packets of its tunnels.
             "--state" | "--ctstate" => has(if packet.port.is_udp() { "UNTRACKED" } else { "NEW" }),
             "--dst-type" => has("LOCAL"),
+            // The two arguments are the examined flags and those that must be set. The packet has only SYN.
             "--tcp-flags" => words.next()? == if has("SYN") { "SYN" } else { "NONE" },
             _ => return None,
         };

@@ -1,4 +1,9 @@
-//! Decides who needs which port of a machine. Pure.
+//! Decides which ports a machine's firewall must open, and for which senders. It has no side effects.
+//!
+//! Every node needs the ports of the controllers and registries. Two nodes in one private network also use
+//! the unencrypted tunnel port. The ports of WireGuard and of the exchange of images are needed wherever one
+//! node can reach the other. The sender's address in a rule is its own address within its network, and
+//! otherwise the address of its NAT gateway. For a machine that has not joined yet, both have to be guessed.
 
 use crate::commands::machine::{
     facts::{AGENT, CONTROLLER, REGISTRY},
@@ -110,6 +115,8 @@ impl Host {
         self.may_be_next_to(other) && (is_near || (self.has_joined && other.has_joined))
     }
 
+    /// Returns whether both may be in one private network: by their site labels, or else because both have
+    /// private addresses, and are not known to be behind different NAT gateways.
     fn may_be_next_to(&self, other: &Host) -> bool {
         if let (Some(site), Some(other)) = (&self.site, &other.site) {
             return site == other;
@@ -121,8 +128,9 @@ impl Host {
     /// Returns the ports of `target` that this host uses.
     pub fn list_used_ports(&self, target: &Host) -> Vec<Port> {
         let is_local = self.may_be_next_to(target);
-        // A node with a private address opens the way to other sites itself, unless it is in the network of
-        // the controllers.
+        // A target with a private address in another network cannot be reached, and opens the connection
+        // itself. The exception is a target without a NAT gateway, which is in the network of the
+        // controllers.
         let is_reached =
             is_local || !is_private(target.address) || (is_private(self.address) && target.outer.is_empty());
         let are_nodes = self.roles.contains(&AGENT) && target.roles.contains(&AGENT);
@@ -138,21 +146,25 @@ impl Host {
 
     /// Returns what this host needs at `target`, which sees this computer at the address `client`.
     pub fn list_needs(&self, target: &Host, client: Option<IpAddr>) -> Vec<Need> {
+        // The packets arrive from this host's own address, or from the address of its NAT gateway.
         let own = Some(self.address).filter(|address| !is_private(*address) || self.may_be_next_to(target));
         let mut outer = if self.is_next_to(target) { Vec::new() } else { self.outer.clone() };
         if own.is_none() && outer.is_empty() && !self.has_joined {
             // ssh has reached it at its private address, so it is behind the same gateway as this computer.
-            outer.extend(
-                client.and_then(|client| if let IpAddr::V4(client) = client { Some(client) } else { None }),
-            );
+            if let Some(IpAddr::V4(client)) = client {
+                outer.push(client);
+            }
         }
         let mut needs = Vec::new();
         for port in self.list_used_ports(target) {
-            let addresses = own.iter().chain(outer.iter().filter(|_| port != TUNNEL_PORT));
+            // The unencrypted tunnel is only used within a private network.
+            let gateways = if port == TUNNEL_PORT { &[] } else { &outer[..] };
+            let addresses = own.iter().chain(gateways);
             needs.extend(
                 addresses.map(|address| Need { source: Source::Machine(*address, self.name.clone()), port }),
             );
-            // Nothing tells the address of its gateway. WireGuard answers nobody who lacks the key of a node.
+            // The address of the gateway is unknown, so the port is opened for everybody. That is safe,
+            // because WireGuard does not answer senders without the key of a node.
             if port == WIREGUARD_PORT && own.is_none() && outer.is_empty() {
                 needs.push(Need { source: Source::Everybody, port });
             }
@@ -168,7 +180,8 @@ impl Host {
     }
 }
 
-/// As the controllers decide it. Carriers and VPNs use 100.64.0.0/10, and laboratories 198.18.0.0/15.
+/// Returns whether an address is private, by the same rule as the controllers. Carriers and VPNs use
+/// 100.64.0.0/10, and laboratories 198.18.0.0/15.
 pub fn is_private(address: Ipv4Addr) -> bool {
     let is_reserved = matches!(address.octets(), [100, 64..=127, ..] | [198, 18..=19, ..]);
     address.is_private() || address.is_loopback() || address.is_link_local() || is_reserved

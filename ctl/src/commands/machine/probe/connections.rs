@@ -1,4 +1,8 @@
-//! Tests connections: between containers, to published ports, and through routes.
+//! The tests of `probe` for connections: between containers, to published ports, and through routes.
+//!
+//! A `Station` is the pair of test containers on one node: `server` runs a web server in the stack's network,
+//! and `observer` is in the node's own network. Each test fetches a file from a server, and returns `None` if
+//! that works. Otherwise it returns a finding that names the most likely cause.
 
 use super::{SERVER_PORT, Station, retry, session::run_script};
 use crate::{commands::machine::checks::Finding, failure::Result};
@@ -66,8 +70,12 @@ impl Station<'_> {
         Ok((!self.reaches(self.server, &[&url]).await?).then(|| self.report(&text)))
     }
 
-    /// Connects to the published port of this station's task through `entry`. The client must not be on this
-    /// node, whose own connections need no way back. It is on `third`, or else on this computer.
+    /// Tests the ingress path: connects to the port that this station's task publishes, at the node of
+    /// `entry`.
+    ///
+    /// The first client is the observer of `entry`. The second is on `third`, or else on this computer. It
+    /// must not be on this node, because the replies to this node's own connections need no route back
+    /// through `entry`.
     pub(super) async fn test_port(
         &self,
         entry: &Station<'_>,
@@ -84,10 +92,11 @@ impl Station<'_> {
                 }
                 None => Ok(fetch_from_here(entry.get_address(), port).await),
             };
-            // The firewall of a cloud may close these random ports. Then the port of the entry's own task
-            // does not answer either.
-            works =
-                !fetch(entry.port).await? || retry(async || fetch(self.port).await, |works| *works).await?;
+            // The firewall of a cloud may block all these random ports. If the client cannot even reach the
+            // task of `entry` itself, it proves nothing.
+            if fetch(entry.port).await? {
+                works = retry(async || fetch(self.port).await, |works| *works).await?;
+            }
         }
         if works {
             return Ok(None);
@@ -130,12 +139,17 @@ impl Station<'_> {
         Ok(if links.contains(&format!("inet {address}/")) { address } else { "127.0.0.1" })
     }
 
-    /// The kernel uses the larger one of the values for `all` and for the link, and 1 is strict.
+    /// Returns whether reverse path filtering is strict on a tunnel. The kernel uses the larger of the values
+    /// for `all` and for the link: 0 is off, 1 is strict, and 2 is loose.
     async fn has_strict_filter(&self) -> Result<bool> {
-        Ok(!self.has_setting("conf/all/rp_filter", "2").await?
-            && (self.has_setting("conf/vx*/rp_filter", "1").await?
-                || (self.has_setting("conf/all/rp_filter", "1").await?
-                    && self.has_setting("conf/vx*/rp_filter", "0").await?)))
+        if self.has_setting("conf/all/rp_filter", "2").await? {
+            return Ok(false);
+        }
+        if self.has_setting("conf/vx*/rp_filter", "1").await? {
+            return Ok(true);
+        }
+        Ok(self.has_setting("conf/all/rp_filter", "1").await?
+            && self.has_setting("conf/vx*/rp_filter", "0").await?)
     }
 
     /// Returns whether one of the node's settings for IPv4 that match a pattern has this value.
@@ -159,7 +173,8 @@ async fn fetch_from_here(address: &str, port: u32) -> bool {
         let mut stream = TcpStream::connect(format!("{address}:{port}")).await?;
         let mut status = [0; 12];
         stream.write_all(b"GET /small HTTP/1.0\r\n\r\n").await?;
-        stream.read_exact(&mut status).await.map(|_| status.ends_with(b" 200"))
+        stream.read_exact(&mut status).await?;
+        std::io::Result::Ok(status.ends_with(b" 200"))
     };
     matches!(timeout(FETCH_TIMEOUT, fetch).await, Ok(Ok(true)))
 }

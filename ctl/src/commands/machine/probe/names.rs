@@ -1,5 +1,8 @@
-//! Tests that containers and builds resolve names: the names of services, and the names that the node
-//! resolves.
+//! The tests of `probe` for DNS: containers and builds must resolve the names of services, and the names that
+//! their node resolves.
+//!
+//! A `Station` is the pair of test containers on one node: `server` is in the stack's network, and `observer`
+//! is in the node's own network, so its lookups show what the node itself can resolve.
 
 use super::{
     Station, retry,
@@ -47,6 +50,18 @@ impl Answer {
     }
 }
 
+/// Explains why a build could not resolve a name. `log` begins with the name servers of its `resolv.conf`.
+fn explain_failed_lookup(log: &str) -> String {
+    match log.lines().find_map(|line| line.strip_prefix("nameserver ")) {
+        Some(server) => format!(
+            "its builds get no answer from the name server {server}; let the firewalls accept DNS from the links wh*"
+        ),
+        None => "its builds have no name server, because the node's is on a loopback address; upgrade the node, or \
+                 give its agent --resolv-conf /run/systemd/resolve/resolv.conf"
+            .to_owned(),
+    }
+}
+
 impl Station<'_> {
     pub(super) async fn test_service_name(&self) -> Result<Option<Finding>> {
         let look_up = async || self.look_up(self.server, &self.name_service()).await;
@@ -54,6 +69,7 @@ impl Station<'_> {
         if answer == Answer::Address {
             return Ok(None);
         }
+        // Find out whether a program listens on UDP port 53 (0x35) of all addresses.
         let script = "busybox cat /proc/net/udp /proc/net/udp6 | busybox grep -qE '^ *[0-9]+: 0+:0035 '";
         let has_other_server = run_script(self.client, self.observer, script, &[]).await?.code == 0;
         let cause = match (answer, has_other_server) {
@@ -73,8 +89,8 @@ impl Station<'_> {
         Ok(Some(self.report(&format!("its containers do not resolve the names of services: {cause}"))))
     }
 
-    /// Asks for the machine's own name, so that only its name server is involved. The answer on the node is
-    /// the yardstick.
+    /// Tests that containers and builds resolve outside names if the node does. It looks up the machine's own
+    /// host name, so that only the node's name server is involved.
     pub(super) async fn test_other_names(&self) -> Result<Vec<Finding>> {
         let name = self.node.description.as_ref().map_or("", |machine| &machine.hostname);
         let has_resolver = self.look_up(self.observer, name).await?.is_valid();
@@ -87,24 +103,20 @@ impl Station<'_> {
         }
         let text = "its own name server does not answer, so containers and builds resolve no outside names; check \
                     /etc/resolv.conf there";
-        let warning = (!has_resolver).then(|| Finding { is_problem: false, ..self.report(text) });
-        let cause = match self.build(name).await {
+        let mut findings = Vec::new();
+        if !has_resolver {
+            findings.push(Finding { is_problem: false, ..self.report(text) });
+        }
+        match self.build(name).await {
             // A node without overlayfs runs services, but builds nothing.
             Err(failure) => {
                 let text = format!("it cannot build images: {}", failure.message);
-                return Ok(warning.into_iter().chain([Finding { is_problem: false, ..self.report(&text) }]).collect());
+                findings.push(Finding { is_problem: false, ..self.report(&text) });
             }
-            Ok(log) if !has_resolver || Answer::parse(&log).is_valid() => None,
-            Ok(log) => Some(match log.lines().find_map(|line| line.strip_prefix("nameserver ")) {
-                Some(server) => format!(
-                    "its builds get no answer from the name server {server}; let the firewalls accept DNS from the links wh*"
-                ),
-                None => "its builds have no name server, because the node's is on a loopback address; upgrade the node, or \
-                         give its agent --resolv-conf /run/systemd/resolve/resolv.conf"
-                    .to_owned(),
-            }),
-        };
-        Ok(warning.into_iter().chain(cause.map(|text| self.report(&text))).collect())
+            Ok(log) if !has_resolver || Answer::parse(&log).is_valid() => {}
+            Ok(log) => findings.push(self.report(&explain_failed_lookup(&log))),
+        }
+        Ok(findings)
     }
 
     async fn look_up(&self, task: &Task, name: &str) -> Result<Answer> {

@@ -1,4 +1,5 @@
-//! Commands, images and builds on the nodes of a test.
+//! Helpers for the network test in `probe`: run a script in a task, import an image into a node, and run a
+//! build on a node. Each collects the whole output, within limits of time and size.
 
 use crate::{
     client::Client,
@@ -48,7 +49,8 @@ pub(super) async fn run_script(
     let words = ["busybox", "sh", "-c", script, "sh"].into_iter().chain(arguments.iter().copied());
     let exec = Exec { command: words.map(str::to_owned).collect(), ..Exec::default() };
     let run = || interact(client, &task.id, What::Exec(exec.clone()), Vec::new());
-    // One command that a busy node cannot start says nothing about its network, and would end the whole test.
+    // Retry once. A busy node can fail to start a command, which says nothing about its network, but would
+    // end the whole test.
     match run().await {
         Err(_) => run().await.map_err(blame(&task.node)),
         reply => reply,

@@ -49,7 +49,7 @@ pub(super) async fn restart_guarded(client: &Client, machine: &Machine, call: &[
 
 /// Waits until all controllers are healthy, except one that the restart of this machine may repair.
 pub(super) async fn wait_for_others(client: &Client, facts: &Facts) -> Result<Members> {
-    let except = facts.find_id(CONTROLLER).filter(|_| facts.is_wanted(CONTROLLER));
+    let except = if facts.is_wanted(CONTROLLER) { facts.find_id(CONTROLLER) } else { None };
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
         let members = Members::fetch(client).await?;
@@ -73,6 +73,8 @@ async fn list_tasks(client: &Client, node: Option<&str>) -> Result<Vec<Task>> {
     ))
 }
 
+/// Waits until the programs of a machine have worked for [`STABLE_TIME`] without a break. Fails at once if
+/// one of them crashes or is restarted.
 async fn wait_until_stable(client: &Client, Machine { shell, .. }: &Machine) -> Result<()> {
     let started = Facts::read(shell, &[]).await?;
     let deadline = Instant::now() + START_TIMEOUT;
@@ -108,11 +110,14 @@ async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, S
     }
     // A node counts as ready for some seconds after its agent has stopped, so the new agent has to answer
     // itself.
-    if let Some(node) = members.find_node(facts).filter(|_| facts.is_wanted(AGENT))
-        && !(node.state() == Some(NodeState::Ready)
-            && timeout(ANSWER_TIMEOUT, answers(client, &node.id)).await == Ok(true))
+    if facts.is_wanted(AGENT)
+        && let Some(node) = members.find_node(facts)
     {
-        return Some((AGENT, "its agent does not answer".to_owned()));
+        let is_working = node.state() == Some(NodeState::Ready)
+            && timeout(ANSWER_TIMEOUT, answers(client, &node.id)).await == Ok(true);
+        if !is_working {
+            return Some((AGENT, "its agent does not answer".to_owned()));
+        }
     }
     (facts.is_wanted(REGISTRY) && !facts.has("port", "5000/tcp"))
         .then(|| (REGISTRY, "its registry does not listen".to_owned()))
