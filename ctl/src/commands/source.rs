@@ -1,4 +1,9 @@
 //! `wharf source`: lets stacks follow Git repositories.
+//!
+//! A *source* is the cluster's record of a repository. It has a main stack of the same name, and possibly
+//! preview stacks. Each attempt to apply a commit to one of these stacks is a numbered *deployment*; the
+//! newest is the *wanted* one. The controllers do the work. The commands that cause a deployment then follow
+//! its progress, unless `--detach` is given.
 
 mod settings;
 
@@ -30,6 +35,8 @@ use wharf_proto::{
 /// # Errors
 /// If the cluster rejects the request, or the deployment fails.
 pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: Duration) -> Result<()> {
+    // The arms that do not return name the stack to follow, and the number of the first deployment that
+    // matters.
     let (name, first_number, detach) = match command {
         SourceCommand::Ls { output } => {
             return queries::get::list(client, &list_request(Kind::Source), output).await;
@@ -45,7 +52,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             print_line(&format!("source {name} added"))?;
             print_deploy_key(&source)?;
             if !source.error.is_empty() {
-                // The user had no key to add so far, so this is not a failure.
+                // The user could not add the deploy key before now, so an unreadable repository is not a
+                // failure. The user had no key to add so far, so this is not a failure.
                 eprintln!(
                     "{}\nThe cluster keeps trying. To follow it: wharf get sources -w",
                     sanitize(&source.error)

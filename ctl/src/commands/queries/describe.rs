@@ -207,14 +207,17 @@ async fn describe_service(
     add_line(&mut text, "Schedule", &describe_schedule(service));
     add_line(&mut text, "Parameters", &service.parameters().join(", "));
     let image = service_image(service);
-    match image.split_once('@').filter(|_| !Style::detect().fits(&format!("{:LABEL_WIDTH$}{image}", ""))) {
-        Some((name, digest)) => {
+    let fits_one_line = || Style::detect().fits(&format!("{:LABEL_WIDTH$}{image}", ""));
+    match image.split_once('@') {
+        Some((name, digest)) if !fits_one_line() => {
             add_line(&mut text, "Image", name);
             text += &format!("        {}\n", sanitize(digest));
         }
-        None => add_line(&mut text, "Image", &image),
+        _ => add_line(&mut text, "Image", &image),
     }
-    service.image_update.iter().for_each(|update| add_image_update(&mut text, update));
+    if let Some(update) = &service.image_update {
+        add_image_update(&mut text, update);
+    }
     add_line(
         &mut text,
         "Running",

@@ -68,12 +68,15 @@ pub(super) fn concerns(event: &Event, name: &str) -> bool {
         return true;
     }
     let Some(rest) = event.name.strip_prefix(name) else { return false };
-    rest.is_empty()
-        || rest.starts_with('/')
-        || event.service == name
-        // Controllers of version 0.1.0 do not send the service. `shop/my.app.1` may then belong to `shop/my`
-        // or not.
-        || (event.service.is_empty() && event.kind() == Some(Kind::Task) && rest.starts_with('.'))
+    let is_object_or_in_stack = rest.is_empty() || rest.starts_with('/');
+    is_object_or_in_stack || event.service == name || is_legacy_task_event(event, rest)
+}
+
+/// Guesses whether a task's event from a controller of version 0.1.0, which does not send the service,
+/// belongs to a service. `rest` is the task's name after the service's. For `shop/my.app.1` and `shop/my`,
+/// the guess can be wrong.
+fn is_legacy_task_event(event: &Event, rest: &str) -> bool {
+    event.service.is_empty() && event.kind() == Some(Kind::Task) && rest.starts_with('.')
 }
 
 #[cfg(test)]

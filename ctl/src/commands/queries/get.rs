@@ -51,41 +51,40 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         base.service = names::resolve_service(client, service).await?;
     }
     let mut requests = build_requests(client, kind, &args.names, &base).await?;
-    // Programs that read a table keep the columns that they know.
-    let shows_states = matches!(args.output, Format::Table | Format::Wide)
-        && !args.stale
-        && output::find_terminal_width().is_some();
-    match (kind, args.watch) {
-        (_, true) if lists_jobs => {
+    if args.watch {
+        if lists_jobs {
             return Err(Failure::usage(
                 "jobs cannot be watched; to follow their runs, use: wharf events --follow",
             ));
         }
-        (_, false) if lists_jobs => {
-            let services = fetch(client, &requests).await?;
-            let problems = if shows_states { states::read_problems(client).await } else { None };
-            return print_jobs(services, &problems.unwrap_or_default(), args.output);
-        }
-        (Kind::Service | Kind::Stack, false) if shows_states => {
-            let objects = fetch(client, &requests).await?;
-            return if objects.is_empty() {
-                print_list(&objects, args.output)
-            } else {
-                states::print_with_states(client, kind, &objects, args.output == Format::Wide).await
-            };
-        }
-        (Kind::Volume, false) if !args.stale && args.output != Format::Name => {
-            let mut volumes = fetch(client, &requests).await?;
-            crate::commands::volume::add_sizes(client, &mut volumes).await;
-            return print_list(&volumes, args.output);
-        }
-        (_, false) => return print_list(&fetch(client, &requests).await?, args.output),
-        (_, true) => {}
+        // A watch follows a single request, so no other request may remain after `pop`.
+        return match requests.pop() {
+            Some(request) if requests.is_empty() => {
+                watch(client, request, args.output, &Selection::default()).await
+            }
+            _ => Err(Failure::usage(
+                "--watch accepts the names of several tasks, but only one stack or service",
+            )),
+        };
     }
-    // A watch follows a single request, so no other request may remain after `pop`.
-    match (requests.pop(), requests.is_empty()) {
-        (Some(request), true) => watch(client, request, args.output, &Selection::default()).await,
-        _ => Err(Failure::usage("--watch accepts the names of several tasks, but only one stack or service")),
+    // The column STATE is only added on a terminal, so that scripts get the columns that they know.
+    let shows_states = matches!(args.output, Format::Table | Format::Wide)
+        && !args.stale
+        && output::find_terminal_width().is_some();
+    let mut objects = fetch(client, &requests).await?;
+    if lists_jobs {
+        let problems = if shows_states { states::read_problems(client).await } else { None };
+        return print_jobs(objects, &problems.unwrap_or_default(), args.output);
+    }
+    match kind {
+        Kind::Service | Kind::Stack if shows_states && !objects.is_empty() => {
+            states::print_with_states(client, kind, &objects, args.output == Format::Wide).await
+        }
+        Kind::Volume if !args.stale && args.output != Format::Name => {
+            crate::commands::volume::add_sizes(client, &mut objects).await;
+            print_list(&objects, args.output)
+        }
+        _ => print_list(&objects, args.output),
     }
 }
 
@@ -177,8 +176,9 @@ pub fn print_list(objects: &[Object], format: Format) -> Result<()> {
 
 /// Prints the services that are jobs of stacks.
 fn print_jobs(mut services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
-    services.retain(|object| {
-        matches!(&object.object, Some(object::Object::Service(service)) if service.is_job() && service.stack != RUN_STACK)
+    services.retain(|object| match &object.object {
+        Some(object::Object::Service(service)) => service.is_job() && service.stack != RUN_STACK,
+        _ => false,
     });
     if services.is_empty() || !matches!(format, Format::Table | Format::Wide) {
         return print_list(&services, format);

@@ -32,8 +32,10 @@ pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
             }
         }
         print_list(&routes, args.output)?;
-        for problem in problems.iter().filter(|_| args.names.is_empty()) {
-            eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
+        if args.names.is_empty() {
+            for problem in &problems {
+                eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
+            }
         }
         return Ok(());
     }
@@ -133,6 +135,8 @@ pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<(
 pub(crate) async fn warn_about_dependent_routes(client: &Client, stacks: &[&str], services: &[&str]) {
     // A removal must not fail because of a warning.
     let Ok(Routes { helpers, .. }) = fetch_routes(client, "").await else { return };
+    // A helper is a service that provides a middleware for a route. Group the affected routes by the removed
+    // stack or service that they need.
     let mut dependents = std::collections::BTreeMap::<_, std::collections::BTreeSet<_>>::new();
     for helper in helpers.iter().filter(|helper| !stacks.contains(&helper.route_stack.as_str())) {
         let removed = [(stacks, &helper.stack), (services, &helper.service)];

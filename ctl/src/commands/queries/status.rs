@@ -39,15 +39,17 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         tokio::time::sleep(INTERVAL).await;
         match list_problems(client, stack).await {
             Ok(next) => {
-                if !std::mem::replace(&mut is_reachable, true) || next != list {
+                if !is_reachable || next != list {
                     print_change(&list, &next, args)?;
                 }
+                is_reachable = true;
                 list = next;
             }
             Err(error) if error.kind == ErrorKind::Unreachable => {
-                if std::mem::take(&mut is_reachable) {
+                if is_reachable {
                     eprintln!("{error}; trying again");
                 }
+                is_reachable = false;
             }
             Err(error) => return Err(error.into()),
         }
@@ -60,44 +62,38 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
         Format::Yaml if args.watch => print_line("---").and_then(|()| print_value(list, args.output)),
         Format::Json | Format::Yaml => print_value(list, args.output),
         Format::Name => list.problems.iter().try_for_each(|problem| print_line(&sanitize(&problem.id))),
-        Format::Table | Format::Wide => {
-            let is_wide = args.output == Format::Wide;
-            for (problem, consequences) in split_consequences(&list.problems) {
-                print_line(&format_problem(problem, "", ""))?;
-                let shown =
-                    if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
-                for consequence in &consequences[..shown] {
-                    print_line(&if is_wide {
-                        format_problem(consequence, "    ", "")
-                    } else {
-                        Style::detect().wrap(
-                            "    causes: ",
-                            6,
-                            &[(Ink::Plain, &sanitize(&consequence.title))],
-                        )
-                    })?;
-                }
-                if shown < consequences.len() {
-                    print_line(&format!(
-                        "    and {} more; to see all: wharf status -o wide",
-                        consequences.len() - shown
-                    ))?;
-                }
-                print_line("")?;
-            }
-            print_line(&summarize(list, ""))?;
-            if !list.without_backup.is_empty() {
-                eprintln!(
-                    "{}",
-                    Style::detect().wrap("", 2, &[(Ink::Plain, &sanitize(&list.without_backup))])
-                );
-            }
-            Ok(())
-        }
+        Format::Table | Format::Wide => print_text(list, args.output == Format::Wide),
     }
 }
 
-/// Prints what has begun and ended for people, and the whole list for programs.
+/// Prints each root cause with the problems that it has caused, and then a summary.
+fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
+    for (problem, consequences) in split_consequences(&list.problems) {
+        print_line(&format_problem(problem, "", ""))?;
+        let shown = if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
+        for consequence in &consequences[..shown] {
+            let text = if is_wide {
+                format_problem(consequence, "    ", "")
+            } else {
+                Style::detect().wrap("    causes: ", 6, &[(Ink::Plain, &sanitize(&consequence.title))])
+            };
+            print_line(&text)?;
+        }
+        let hidden = consequences.len() - shown;
+        if hidden > 0 {
+            print_line(&format!("    and {hidden} more; to see all: wharf status -o wide"))?;
+        }
+        print_line("")?;
+    }
+    print_line(&summarize(list, ""))?;
+    if !list.without_backup.is_empty() {
+        eprintln!("{}", Style::detect().wrap("", 2, &[(Ink::Plain, &sanitize(&list.without_backup))]));
+    }
+    Ok(())
+}
+
+/// Prints a change during `--watch`. The table formats show the problems that have begun and ended. The other
+/// formats repeat the whole list.
 fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()> {
     if !matches!(args.output, Format::Table | Format::Wide) {
         return print_list(after, args);
@@ -130,12 +126,15 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
 /// `time` precedes the first line, after the indent.
 fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let mut facts = vec![sanitize(&problem.id)];
-    facts.extend((problem.since > 0).then(|| format!("for {}", format_age(problem.since))));
-    facts.extend((!problem.planned.is_empty()).then(|| format!("planned: {}", sanitize(&problem.planned))));
-    facts.extend(
-        (problem.silenced_until > 0)
-            .then(|| format!("silence ends {}", format_distance(problem.silenced_until))),
-    );
+    if problem.since > 0 {
+        facts.push(format!("for {}", format_age(problem.since)));
+    }
+    if !problem.planned.is_empty() {
+        facts.push(format!("planned: {}", sanitize(&problem.planned)));
+    }
+    if problem.silenced_until > 0 {
+        facts.push(format!("silence ends {}", format_distance(problem.silenced_until)));
+    }
     let style = Style::detect();
     let severity = format!("{}:", sanitize(&problem.severity));
     let title = sanitize(&problem.title);
@@ -144,7 +143,9 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let mut lines = vec![style.wrap(&format!("{indent}{time}"), indent.len() + 2, &head)];
     let inner = format!("{indent}    ");
     let wrap = |ink, text: &str| style.wrap(&inner, inner.len() + 2, &[(ink, &sanitize(text))]);
-    lines.extend((!problem.reason.is_empty()).then(|| wrap(Ink::Plain, &problem.reason)));
+    if !problem.reason.is_empty() {
+        lines.push(wrap(Ink::Plain, &problem.reason));
+    }
     lines.extend(problem.details.iter().map(|line| wrap(Ink::Faint, &format!("> {line}"))));
     for remedy in &problem.remedies {
         let command = sanitize(&remedy.command);

@@ -1,5 +1,12 @@
-//! `wharf registry replace`: replaces a lost registry by another registry, to which the nodes push their
-//! images.
+//! `wharf registry replace`: recovers from the loss of a registry, from the images that the nodes still have.
+//!
+//! 1. With `--machine`, start a new registry on that machine.
+//! 2. If the replacement is a replica of the lost registry, promote it. It keeps the lost registry's name.
+//! 3. Let the nodes push the images that services use to the replacement.
+//! 4. If the replacement has another name, make it the mirror of the lost registry, so that existing image
+//!    names keep working, and give it that registry's other roles.
+//!
+//! The command can be repeated after a failure in any step.
 
 use crate::{
     cli::ReplaceRegistry,
@@ -38,10 +45,12 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
         ));
     }
     let registries = Registries::fetch(client).await?;
-    // After an earlier run, the new registry answers for the lost one.
+    // Refuse if the registry is not lost. After an earlier run, the answer may come from its replacement, as
+    // a mirror or as the new primary.
     let has_mirrors = registries.list().any(|registry| registry.host == lost && !registry.mirrors.is_empty());
     let is_promoted = registries.list().any(|registry| registry.host == lost && registry.primary == new);
-    if lost != new && !has_mirrors && !is_promoted && check_registry(client, &lost).await.is_ok() {
+    let is_unreplaced = lost != new && !has_mirrors && !is_promoted;
+    if is_unreplaced && check_registry(client, &lost).await.is_ok() {
         return Err(Failure::failed(format!(
             "registry {lost} still answers, and only the images of services would be copied; nothing was changed"
         )));

@@ -121,9 +121,9 @@ pub(crate) async fn print_own_password(client: &Client, registry: Option<String>
     if status.is_success() {
         return print_line(&parse_response::<Issued>(&body)?.password);
     }
-    let reason = match parse_error(&body).filter(|_| status != StatusCode::NOT_FOUND) {
-        Some(error) => error.message,
-        None => "it is another product, or an older version".to_owned(),
+    let reason = match parse_error(&body) {
+        Some(error) if status != StatusCode::NOT_FOUND => error.message,
+        _ => "it is another product, or an older version".to_owned(),
     };
     Err(Failure::failed(format!("registry {host} issues no password: {reason}")))
 }

@@ -75,12 +75,20 @@ async fn follow_run(client: &Client, name: &str, number: u64) -> Result<()> {
         };
         let Some(object::Object::Service(job)) = found.object else { continue };
         let is_gone = is_removed || job.removing;
-        // A removed job with the same name has runs with the same numbers.
-        if job_id.as_ref().map_or(is_gone, |id| *id != job.id) {
+        // A removed job with the same name has runs with the same numbers. So follow the first job that is
+        // not being removed, and ignore all others.
+        let is_other_job = match &job_id {
+            Some(id) => *id != job.id,
+            None => is_gone,
+        };
+        if is_other_job {
             continue;
         }
+        if is_gone {
+            break;
+        }
         job_id = Some(job.id.clone());
-        let Some(run) = job.runs.iter().find(|run| run.number == number && !is_gone) else { break };
+        let Some(run) = job.runs.iter().find(|run| run.number == number) else { break };
         let line = sanitize(&format!("run {number} of {name}: {}", describe_run(&job, run)));
         match run.state() {
             Some(ExecutionState::Waiting | ExecutionState::Running | ExecutionState::Complete) => {}

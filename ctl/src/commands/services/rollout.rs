@@ -76,8 +76,8 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
     }
 }
 
-/// Names the other services that the rollback of a service has taken along, because they were to change with
-/// it.
+/// Names the other services that were rolled back together with a service, because they were part of the same
+/// change. Their rollbacks have the same start time.
 async fn print_joint_rollbacks(client: &Client, name: &str) -> Result<()> {
     let Some((stack, _)) = name.split_once('/') else { return Ok(()) };
     let services = follow::list_stack_services(client, stack).await?;
@@ -148,7 +148,10 @@ fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: For
 /// are the commits that a source has applied, by time.
 pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
-    headings.extend((!commits.is_empty()).then_some("COMMIT").into_iter().chain(["CHANGES"]));
+    if !commits.is_empty() {
+        headings.push("COMMIT");
+    }
+    headings.push("CHANGES");
     let mut rows = Vec::new();
     let mut previous: Option<&TemplateVersion> = None;
     for version in &service.history {
@@ -164,7 +167,9 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Tabl
             // `template` is the number of the current version.
             if version.version == service.template { "*".to_owned() } else { String::new() },
         ];
-        row.extend((!commits.is_empty()).then(|| commits.get(&version.created).cloned().unwrap_or_default()));
+        if !commits.is_empty() {
+            row.push(commits.get(&version.created).cloned().unwrap_or_default());
+        }
         row.push(changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "));
         rows.push(row);
         previous = Some(version);

@@ -27,7 +27,7 @@ pub(crate) async fn apply<'a>(
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
     let mut moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
-    // An image that this command builds is nobody else's.
+    // A change of the registry needs no confirmation if this command builds and pushes the image itself.
     moves.retain(|moved| {
         !args.build || project.services.get(&moved.service).is_none_or(|service| service.build.is_none())
     });

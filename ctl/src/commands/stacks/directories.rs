@@ -54,7 +54,8 @@ pub(super) async fn upload_data(
     Ok(())
 }
 
-/// Warns about the files of a stack whose version in the project has not arrived.
+/// Warns about conflicts in writable mounts: files for which the project's new version has not been
+/// installed.
 pub(super) async fn print_conflicts(client: &Client, stack: &str) {
     // The stack itself runs, and `wharf status` lists the same.
     let volumes = client.get(&select_stack(Kind::Volume, stack.to_owned())).await.unwrap_or_default();

@@ -70,7 +70,11 @@ pub(crate) async fn pin_images(
     let current = CurrentImages::fetch(client, &spec.name).await?;
     let mut images = images::list_unpinned(spec);
     images.retain_mut(|Image { service, container }| {
-        let kept = current.find(service, &container.image).filter(|_| resolve_image == ResolveImage::Changed);
+        let kept = if resolve_image == ResolveImage::Changed {
+            current.find(service, &container.image)
+        } else {
+            None
+        };
         if let Some(kept) = kept {
             container.image.clone_from(kept);
         }

@@ -66,8 +66,9 @@ pub(crate) async fn request_plan(
     client.keep_restart_policies(spec, completing_services).await?;
     let mut planned = client.plan_stack(spec, completing_services).await?;
     if let Some(located) = client.locate_uploads(spec, &planned.uploads).await? {
+        // This machine is a node that already has the data. Use it in place instead of uploading it, unless
+        // that leaves more tasks without a node.
         let in_place = client.plan_stack(&located, completing_services).await?;
-        // Tasks that cannot run on this machine need the upload.
         let count_unplaced =
             |plan: &PlanStackResponse| plan.unplaced.iter().filter(|failure| !failure.is_wait()).count();
         if count_unplaced(&in_place) <= count_unplaced(&planned) {
@@ -110,9 +111,10 @@ fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
             "remove" => Some("stops"),
             _ => None,
         };
-        let effect = effect.filter(|_| change.tasks > 0);
-        let effect =
-            effect.map_or_else(String::new, |effect| format!("  {effect} {}", count_tasks(change.tasks)));
+        let effect = match effect {
+            Some(verb) if change.tasks > 0 => format!("  {verb} {}", count_tasks(change.tasks)),
+            _ => String::new(),
+        };
         let line = format!("  {}  {:width$}{effect}", format_action(style, &change.action), change.service);
         text.push_str(line.trim_end());
         text.push('\n');

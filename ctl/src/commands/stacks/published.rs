@@ -55,7 +55,7 @@ pub(crate) async fn check_service_ports(client: &Client, stack: &str, name: &str
     reject_taken_ports(&services, &into_nodes(client.get(&list_request(Kind::Node)).await?))
 }
 
-/// Fails if a node leaves a port that all nodes should publish to one of its programs.
+/// Fails if a node cannot publish an ingress port, because another process on that node listens on it.
 fn reject_taken_ports(services: &[Service], nodes: &[Node]) -> Result<()> {
     let mut lines = Vec::new();
     for service in services {
@@ -90,7 +90,11 @@ fn reject_taken_ports(services: &[Service], nodes: &[Node]) -> Result<()> {
 fn published_ports(service: &Service) -> impl Iterator<Item = &Port> {
     let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
     let container = template.and_then(|template| template.container.as_ref());
-    container.into_iter().flat_map(|container| &container.ports).filter(|_| !service.removing)
+    let ports = match container {
+        Some(container) if !service.removing => &container.ports[..],
+        _ => &[],
+    };
+    ports.iter()
 }
 
 /// Returns a line for each published port, with the addresses at which it is reachable.

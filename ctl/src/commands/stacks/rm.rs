@@ -216,7 +216,10 @@ async fn request_removal(client: &Client, kind: &Description, name: &str) -> Res
 
 /// Parses `[KIND] NAME...`. Without a kind, a name with a slash is a service, and any other name is a stack.
 fn parse_targets(words: &[String]) -> Result<Vec<RemovalTarget>> {
-    let kind = words.first().filter(|_| words.len() > 1).and_then(|first| Description::parse(first));
+    let kind = match words {
+        [first, _, ..] => Description::parse(first),
+        _ => None,
+    };
     if let Some(refusal) = kind.and_then(|kind| kind.rm_refusal) {
         return Err(Failure::usage(refusal));
     }

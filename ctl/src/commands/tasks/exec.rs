@@ -24,7 +24,7 @@ pub(crate) async fn exec(client: &Client, args: Exec) -> Result<()> {
         working_dir: args.workdir,
         input: args.interactive,
         tty: args.tty,
-        size: args.tty.then(Terminal::size).flatten(),
+        size: if args.tty { Terminal::size() } else { None },
         detach: args.detach,
         privileged: args.privileged,
         // An id is only needed to resize the terminal from another connection.

@@ -45,8 +45,8 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             "cannot read the logs of {found} services at the same time; select up to {MAX_STREAMS}"
         )));
     }
-    // Only a single task or service is worth waiting for. In a stack, it would hold back the lines of the
-    // others.
+    // The controller may wait for a task to start only if the user has named a single task or service. In a
+    // stack, waiting would hold back the lines of the other services.
     let (waits, is_single_task) = match (&targets[..], &args.targets[..]) {
         ([ResolvedName::Task(_)], _) => (true, true),
         ([ResolvedName::Service(full)], [given]) => {
@@ -162,7 +162,9 @@ fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
         .filter(|entry| {
             // The tasks of a slot have the same name.
             let count = counts.entry(entry.task.clone()).or_default();
-            *count += u64::from(!is_message(entry));
+            if !is_message(entry) {
+                *count += 1;
+            }
             *count <= tail
         })
         .collect();

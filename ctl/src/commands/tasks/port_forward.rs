@@ -47,7 +47,8 @@ pub(crate) async fn forward_ports(client: &Client, args: &PortForward) -> Result
     let mut listeners = Vec::new();
     for &ports in &args.ports {
         let listener = listen(args.address, ports).await?;
-        // The user's program would only see a closed connection, without the reason.
+        // Try the connection now. Later, the user's program would only see a closed connection, without the
+        // reason.
         connect(client, &target, ports.remote).await?;
         listeners.push((listener, ports.remote));
     }

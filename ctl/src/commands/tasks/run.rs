@@ -45,7 +45,7 @@ pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
         spec.template.container.pull_policy =
             choose_pull_policy(client, &spec.template.container.image).await;
     }
-    let size = Terminal::size().filter(|_| args.tty).unwrap_or_default();
+    let size = if args.tty { Terminal::size().unwrap_or_default() } else { v1::WindowSize::default() };
     let to_u16 = |number| u16::try_from(number).unwrap_or(u16::MAX);
     spec.template.container.terminal = TerminalSpec {
         tty: args.tty,

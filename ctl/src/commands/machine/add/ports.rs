@@ -8,9 +8,9 @@
 //! 1. `check`, before the user confirms: the ports that the machines' own firewalls already allow.
 //! 2. `apply`, after adding the rules: the ports that these rules have opened.
 //!
-//! For a probe, the target listens on its ports, and each source sends the number of the `Path` to it. The
-//! source prints the numbers of its successful TCP connections, and the target prints the numbers that it has
-//! received. A path whose number nobody prints is blocked.
+//! For a probe, the target listens on its ports, and each `Path` has a number. For TCP, the source prints
+//! that number if it can connect. For UDP, it sends the number, and the target prints what it receives. A
+//! path whose number nobody prints is blocked.
 
 use super::{Addition, reject_problems};
 use crate::{

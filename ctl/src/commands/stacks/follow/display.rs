@@ -42,34 +42,10 @@ impl Display {
     /// Updates the status of a service.
     fn show(&mut self, service: &Service, status: &ServiceStatus) {
         let is_idle_job = service.has_runs() && !matches!(status, ServiceStatus::Pending(_));
-        // A service that is being removed wants no tasks, so there is no progress to show.
         let is_asleep = service.activity() == Some(Activity::Asleep);
+        // These services want no tasks, so there is no progress to show.
         let has_progress = !service.removing && !is_idle_job && !is_asleep;
-        let note = match status {
-            ServiceStatus::Done if is_idle_job => {
-                match service.runs.last().filter(|_| service.parameters().is_empty()) {
-                    Some(run) => format!("run {} {}; {}", run.number, run.state, describe_next_run(service)),
-                    None => describe_next_run(service),
-                }
-            }
-            ServiceStatus::Done
-                if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) =>
-            {
-                format!("the update waits for: wharf rollout promote {}", service.name)
-            }
-            ServiceStatus::Done if service.preempted > 0 => {
-                format!(
-                    "({} displaced by a service with a higher priority, without a node)",
-                    service.preempted
-                )
-            }
-            ServiceStatus::Done if is_asleep => "asleep".to_owned(),
-            ServiceStatus::Pending(reason) if is_asleep && reason.is_empty() => "falling asleep".to_owned(),
-            ServiceStatus::Done => String::new(),
-            ServiceStatus::Pending(reason) => sanitize(reason),
-            // The error message has the reason.
-            ServiceStatus::Failed(_) => "failed".to_owned(),
-        };
+        let note = describe_status(service, status, is_idle_job, is_asleep);
         let bars = self.bars.as_ref();
         let shown = self.services.entry(service.name.clone()).or_insert_with(|| ServiceDisplay {
             bar: bars.map_or_else(ProgressBar::hidden, |bars| bars.add(create_bar(&service.name))),
@@ -116,6 +92,32 @@ impl Display {
         for shown in self.services.values() {
             shown.bar.abandon();
         }
+    }
+}
+
+/// Returns the text after the counts of a service. `is_idle_job` is true for a job with runs of which none is
+/// awaited.
+fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool, is_asleep: bool) -> String {
+    let awaits_promotion = service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion);
+    match status {
+        ServiceStatus::Done if is_idle_job => match service.runs.last() {
+            Some(run) if service.parameters().is_empty() => {
+                format!("run {} {}; {}", run.number, run.state, describe_next_run(service))
+            }
+            _ => describe_next_run(service),
+        },
+        ServiceStatus::Done if awaits_promotion => {
+            format!("the update waits for: wharf rollout promote {}", service.name)
+        }
+        ServiceStatus::Done if service.preempted > 0 => {
+            format!("({} displaced by a service with a higher priority, without a node)", service.preempted)
+        }
+        ServiceStatus::Done if is_asleep => "asleep".to_owned(),
+        ServiceStatus::Done => String::new(),
+        ServiceStatus::Pending(reason) if is_asleep && reason.is_empty() => "falling asleep".to_owned(),
+        ServiceStatus::Pending(reason) => sanitize(reason),
+        // The error message has the reason.
+        ServiceStatus::Failed(_) => "failed".to_owned(),
     }
 }
 

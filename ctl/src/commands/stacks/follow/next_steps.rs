@@ -60,9 +60,10 @@ fn describe_running(service: &Service) -> Option<String> {
 
 /// Suggests to label a node, if a service requires labels that no node has.
 fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
-    let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    let placement =
-        template.and_then(|template| template.placement.as_ref()).filter(|_| service.unplaceable)?;
+    if !service.unplaceable {
+        return None;
+    }
+    let placement = service.spec.as_ref()?.template.as_ref()?.placement.as_ref()?;
     let node = nodes.iter().find(|node| {
         node.state() == Some(NodeState::Ready) && node.availability() == Some(Availability::Active)
     })?;

@@ -121,7 +121,8 @@ impl<'a> LogSource<'a> {
         });
         // Controllers of older versions have one start for all tasks. It is the oldest of the last returned
         // lines, whose time is in nanoseconds, while `since` is in milliseconds.
-        (request.tail, request.since) = (None, request.since.max(first / 1_000_000));
+        request.tail = None;
+        request.since = request.since.max(first / 1_000_000);
         request
     }
 }
