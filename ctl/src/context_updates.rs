@@ -53,8 +53,8 @@ pub struct UpdateTasks {
 
 #[tonic::async_trait]
 impl Hooks for ContextUpdates {
-    /// Repeats a login of the environment after half of its time. Fails if the certificate of an account has
-    /// expired.
+    /// Repeats a login from environment variables once half of its certificate's lifetime is over. Fails with
+    /// advice if a user's certificate from a context has expired.
     async fn refresh_credentials(&self) -> Result<bool> {
         let current = self.credentials.get();
         let now = SystemTime::now();

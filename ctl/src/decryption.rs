@@ -1,4 +1,5 @@
-//! Decrypts files of SOPS with the user's keys of age, or with the key that the cluster has for their stack.
+//! Decrypts files that SOPS has encrypted, with the user's age keys or with the cluster's key for their
+//! stack. This module finds the user's keys in the places where `sops` looks for them.
 
 use crate::{
     client::Client,
@@ -94,7 +95,7 @@ fn find_user_keys(files: &[EncryptedFile]) -> UserKeys {
     // The command may ask for a password, so it runs only while a file lacks its key.
     let mut asked = BTreeSet::new();
     for file in files {
-        // The command may be a script, and anybody can have written the file.
+        // The recipient comes from an untrusted file, and is passed to a command that may be a shell script.
         let is_plain = |recipient: &&String| recipient.bytes().all(|byte| byte.is_ascii_alphanumeric());
         for recipient in file.encrypted_keys().keys().filter(is_plain) {
             if !keys.can_open(file) && asked.insert(recipient) {

@@ -154,7 +154,7 @@ impl Session {
             SignalMode::Forwarded
         };
         let sender = &self.sender;
-        let detach_keys = Some(options.detach_keys).filter(|_| has_terminal);
+        let detach_keys = has_terminal.then_some(options.detach_keys);
         // Number of input bytes that the remote process has consumed.
         let (consumed, consumed_input) = watch::channel(0);
         let ended = tokio::select! {

@@ -46,8 +46,8 @@ use clap::{
 use std::process::ExitCode;
 use wharf_client::{contexts, watch};
 
-/// Returns the version. Only the scripts that build packages add the commit, so that a commit causes no other
-/// build.
+/// Returns the version. Only the scripts that build packages add the Git commit to it, so that a new commit
+/// does not cause a rebuild during development.
 fn get_version() -> &'static str {
     option_env!("WHARF_BUILD_VERSION").unwrap_or(env!("CARGO_PKG_VERSION"))
 }
@@ -78,10 +78,15 @@ fn main() -> ExitCode {
     let result = runtime.block_on(async {
         tokio::select! {
             result = commands::run(cli) => result,
-            _ = tokio::signal::ctrl_c(), if !forwards_signals => Err(failure::Failure::interrupted(context_updates::has_written())),
+            _ = tokio::signal::ctrl_c(), if !forwards_signals => {
+                Err(failure::Failure::interrupted(context_updates::has_written()))
+            }
         }
     });
-    if let Some(trace) = trace.filter(|_| context_updates::has_written()) {
+    // Only commands that have changed something are traced.
+    if let Some(trace) = trace
+        && context_updates::has_written()
+    {
         runtime.block_on(trace.finish(&result));
     }
     // Threads that still read from a terminal or a file must not delay the exit.

@@ -52,7 +52,11 @@ pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<Res
 /// If the name is ambiguous.
 pub(crate) async fn resolve_object(client: &Client, name: &str) -> Result<Option<ResolvedName>> {
     let mut resolved = resolve(client, &[name.to_owned()]).await?;
-    let is_member = |found: &ResolvedName| matches!(found, ResolvedName::Service(full) if full != name && !full.ends_with(&format!("/{name}")));
+    // `resolve` expands a project to its containers, which are services with other names than `name`.
+    let is_member = |found: &ResolvedName| match found {
+        ResolvedName::Service(full) => full != name && !full.ends_with(&format!("/{name}")),
+        _ => false,
+    };
     if resolved.iter().any(is_member)
         && list_services(client).await?.iter().any(|service| service.owner == name)
     {

@@ -47,7 +47,9 @@ pub fn create_tunnels(client: Client) -> Tunnels {
     })
 }
 
-/// Returns the address of the registry's primary if that is another machine, and otherwise a tunnel.
+/// Finds another way to a registry that does not respond. If a standby has become its primary, returns that
+/// address. Otherwise returns a tunnel through a controller. If the controllers cannot reach the primary
+/// either and the registry has standbys, waits for a failover.
 async fn find_detour(client: Client, host: String) -> Result<Detour> {
     let deadline = Instant::now() + FAILOVER_TIMEOUT;
     // A stale address is harmless, because only the primary serves.

@@ -29,7 +29,10 @@ impl CommandTrace {
             CommandTrace { span, exporter }
         });
         let own = trace.as_ref().filter(|trace| trace.exporter.is_ok()).map(|trace| trace.span.context);
-        own.or(parent).map(|context| CONTEXT.set(context));
+        // Without a span of its own, the command passes the parent's context on.
+        if let Some(context) = own.or(parent) {
+            CONTEXT.get_or_init(|| context);
+        }
         trace
     }
 

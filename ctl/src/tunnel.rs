@@ -1,4 +1,7 @@
-//! Carries a connection through a gRPC call.
+//! Carries a byte stream, such as an HTTP connection, through a bidirectional gRPC call.
+//!
+//! A call needs its stream of requests before it returns its responses, so a tunnel is set up in two steps:
+//! `create_tunnel` returns the requests for the call, and `Tunnel::connect` takes the call's responses.
 
 use futures::{Stream, StreamExt, future::ready};
 use tokio::io::{AsyncWriteExt, DuplexStream, WriteHalf, duplex, split};

@@ -53,7 +53,7 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             print_deploy_key(&source)?;
             if !source.error.is_empty() {
                 // The user could not add the deploy key before now, so an unreadable repository is not a
-                // failure. The user had no key to add so far, so this is not a failure.
+                // failure.
                 eprintln!(
                     "{}\nThe cluster keeps trying. To follow it: wharf get sources -w",
                     sanitize(&source.error)

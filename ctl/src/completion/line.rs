@@ -1,4 +1,9 @@
 //! Finds the candidates for the last word of an incomplete command line.
+//!
+//! clap cannot parse an incomplete line, so a small parser walks over the complete words with clap's
+//! description of the commands. Its final state says what the last word is: a subcommand, an option, or a
+//! value. Fixed values come from clap. For other values, the placeholder in the help, such as `NODE`, selects
+//! the kind of objects whose names the caller looks up.
 
 use crate::cli::CONTROLLER_ADDRESSES_ID;
 use clap::{Arg, Command};
@@ -82,7 +87,9 @@ impl<'a> Parser<'a> {
             return candidates.store_option(option, word);
         }
         if self.has_only_positionals || !word.starts_with('-') || word == "-" {
-            match self.command.find_subcommand(word).filter(|_| self.positionals.is_empty()) {
+            let subcommand =
+                if self.positionals.is_empty() { self.command.find_subcommand(word) } else { None };
+            match subcommand {
                 Some(command) => {
                     self.command = command;
                     self.path.push(command.get_name());

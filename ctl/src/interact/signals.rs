@@ -29,19 +29,21 @@ pub(super) enum SignalMode {
 /// Handles signals according to `mode`. Returns only when this process must exit, with an error (see
 /// [`Endless`]), so that the terminal is restored first.
 pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode) -> Endless {
-    let terminating = [SignalKind::hangup(), SignalKind::terminate()];
-    let others = [
-        SignalKind::interrupt(),
-        SignalKind::quit(),
-        SignalKind::user_defined1(),
-        SignalKind::user_defined2(),
-    ];
+    let mut handled = vec![SignalKind::hangup(), SignalKind::terminate()];
+    // These signals keep their default effect on this process if they are not forwarded.
+    if mode != SignalMode::Local {
+        handled.extend([
+            SignalKind::interrupt(),
+            SignalKind::quit(),
+            SignalKind::user_defined1(),
+            SignalKind::user_defined2(),
+        ]);
+    }
     let mut all = SelectAll::new();
-    // The other signals keep their default effect on this process if they are not forwarded.
-    for kind in terminating.iter().chain(others.iter().filter(|_| mode != SignalMode::Local)) {
+    for kind in handled {
         let number = kind.as_raw_value();
         let receive = move |mut signal: Signal| async move { signal.recv().await.map(|()| (number, signal)) };
-        all.push(unfold(signal(*kind)?, receive).boxed());
+        all.push(unfold(signal(kind)?, receive).boxed());
     }
     let mut interrupts = 0;
     while let Some(number) = all.next().await {

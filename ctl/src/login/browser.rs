@@ -1,5 +1,6 @@
-//! Login in a browser on this machine (RFC 8252): the provider redirects it to a port of this program, with a
-//! code.
+//! Login in a browser on this machine: OAuth's authorization code flow for native apps (RFC 8252). This
+//! program listens on a loopback port. After the login, the provider redirects the browser to that port with
+//! a code, which this program exchanges for the tokens.
 
 use super::provider::{Session, Tokens, describe_refusal, extract_tokens, generate_secret};
 use crate::browser::open_browser;

@@ -1,5 +1,5 @@
-//! Login on another device (RFC 8628): the person enters a code at the provider, which this program asks for
-//! the result.
+//! Login on another device: OAuth's device flow (RFC 8628). This program prints a code, which the person
+//! enters at the provider, and polls the provider until the login is complete.
 
 use super::provider::{Session, Tokens, describe_refusal, extract_tokens};
 use crate::output::sanitize;

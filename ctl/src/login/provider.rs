@@ -96,10 +96,9 @@ impl Session<'_> {
     pub(super) async fn post(&self, url: &Url, fields: &[(&str, &str)]) -> anyhow::Result<Reply> {
         let mut fields = fields.to_vec();
         fields.push(("client_id", &self.provider.client_id));
-        fields.extend(
-            Some(("client_secret", self.provider.client_secret.as_str()))
-                .filter(|(_, secret)| !secret.is_empty()),
-        );
+        if !self.provider.client_secret.is_empty() {
+            fields.push(("client_secret", &self.provider.client_secret));
+        }
         Ok(self.http.post(url, &fields).await?)
     }
 

@@ -1,4 +1,14 @@
-//! Fits tables into the width of the terminal. Columns that tell no rows apart are left out first.
+//! Fits tables into the width of the terminal. While a table is too wide, `Grid::fit` takes these steps, from
+//! the smallest loss of information to the largest:
+//!
+//! 1. Remove empty columns.
+//! 2. Remove the registries from image names, and the years from times.
+//! 3. Remove columns that have the same text in all rows.
+//! 4. Shorten the texts of some columns with an ellipsis.
+//! 5. Remove other columns from the right, except the important ones.
+//!
+//! A last column with sentences, such as `MESSAGE`, is wrapped instead, so the steps count it at its wrapped
+//! width.
 
 use std::io::{IsTerminal, stdout};
 
@@ -85,9 +95,7 @@ impl Grid {
         (texts + SPACING * self.headers.len().saturating_sub(1)).saturating_sub(width)
     }
 
-    /// Makes the table as narrow as `width`, as far as possible: leaves out columns without texts, then
-    /// columns whose texts are all the same, shortens the remaining columns, and at last leaves out columns
-    /// that do tell rows apart.
+    /// Makes the table as narrow as `width`, as far as possible.
     pub fn fit(&mut self, width: usize) {
         self.remove_columns(width, |texts| texts.iter().all(|text| text.is_empty()));
         self.shorten_images(width);

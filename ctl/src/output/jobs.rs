@@ -20,6 +20,7 @@ pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
         let is_own =
             |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
         if let Some(problem) = problems.iter().find(is_own) {
+            // Replace the columns RESULT and MESSAGE.
             row.truncate(row.len() - 2);
             row.extend(["overdue".to_owned(), problem.reason.clone()]);
         }
@@ -109,7 +110,10 @@ fn is_running(run: &JobRun) -> bool {
 
 /// Returns why a run has ended as it has, or why its tasks have no node.
 fn explain_state(job: &Service, run: &JobRun) -> String {
-    job.unplaced.values().next().filter(|_| is_running(run)).unwrap_or(&run.message).clone()
+    match job.unplaced.values().next() {
+        Some(reason) if is_running(run) => reason.clone(),
+        _ => run.message.clone(),
+    }
 }
 
 fn format_time(job: &Service, millis: u64, format: &str) -> String {

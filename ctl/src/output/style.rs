@@ -56,7 +56,8 @@ impl Style {
             let mut words = String::new();
             for word in part.split_whitespace() {
                 let length = word.chars().count();
-                let gap = if std::mem::take(&mut is_first) {
+                let gap = if is_first {
+                    is_first = false;
                     String::new()
                 } else if self.width.is_some_and(|width| column + 1 + length > width) {
                     column = indent;
@@ -65,6 +66,7 @@ impl Style {
                     column += 1;
                     " ".to_owned()
                 };
+                // The gap before the first word of a part stays outside of its colour.
                 let before = if words.is_empty() { &mut text } else { &mut words };
                 before.push_str(&gap);
                 words.push_str(word);

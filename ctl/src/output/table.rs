@@ -1,4 +1,8 @@
 //! Tables without borders, in the style of kubectl.
+//!
+//! If the terminal is too narrow, a `Layout` selects the columns that stay in the rows. The other cells are
+//! printed below their row, as `header: text`. Commands that print rows over time, such as `--watch`, keep
+//! the layout of their first table, so that later rows line up with it.
 
 use super::{
     Ink, Style, find_terminal_width,
@@ -192,7 +196,8 @@ impl Table {
 }
 
 fn create_cells(row: &[String], layout: &Layout, has_colours: bool) -> Vec<Cell> {
-    // A green word beside a red or yellow one would say that all is well.
+    // Green is only used if no other cell of the row is red or yellow, because it would suggest that all is
+    // well.
     let is_well = row.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
     let create_cell = |text: &String| match state_colour(text)
         .filter(|colour| has_colours && (is_well || *colour != Color::Green))

@@ -60,6 +60,7 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
         return history::print_history(client, &args).await;
     }
     let names = select_tasks(client, &args.targets).await?;
+    // Each task has a stream, which sends its name with each sample, and with `None` at its end.
     let (sender, mut samples) = mpsc::channel(names.len());
     let mut usages: BTreeMap<String, TaskUsage> = BTreeMap::new();
     for name in names {
@@ -87,7 +88,9 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
                 Some((name, Some(usage))) => {
                     let task = usages.entry(name.clone()).or_default();
                     task.add_sample(usage);
-                    if let Some(format) = document_format.filter(|_| task.cpu_percent.is_some()) {
+                    if let Some(format) = document_format
+                        && task.cpu_percent.is_some()
+                    {
                         print_document(&name, task, format)?;
                     }
                 }

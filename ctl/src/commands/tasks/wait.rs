@@ -34,7 +34,9 @@ async fn wait_for_exit(client: &Client, name: &str) -> Result<i32> {
         GetRequest { names: vec![name.to_owned()], ..request }
     };
     let mut updates = pin!(Watch::new(client, request).updates());
-    // All tasks of a slot have the same name, which means the one that runs, else the newest.
+    // All tasks of a slot have the same name. From the initial list, select one task for each name: the
+    // running task, or else the newest. After that, only changes of these tasks matter, and not their
+    // successors.
     let mut waited: BTreeMap<String, Task> = BTreeMap::new();
     let mut is_listed = false;
     while let Some(update) = updates.next().await {

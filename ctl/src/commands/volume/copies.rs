@@ -1,5 +1,8 @@
-//! Commands of `wharf volume` for snapshots and backups. The leader runs each as a job, and sends its
-//! progress.
+//! Commands of `wharf volume` for *copies* of volumes: snapshots, which stay on the volume's node, and
+//! backups, which go to a repository.
+//!
+//! Each command builds a `VolumeJobRequest` for the named volumes, or for the suitable volumes of a stack.
+//! The leader runs it as a job, and streams its progress. It cancels the job if the connection is lost.
 
 use super::super::{
     confirm,
@@ -132,7 +135,7 @@ pub(super) fn print_backup_trouble(volume: &Volume) {
     }
 }
 
-/// Does the same for volumes that a command has changed.
+/// Fetches the named volumes after a command has changed them, and calls [`print_backup_trouble`] for each.
 pub(super) async fn report_backup_trouble(client: &Client, names: &[String]) {
     // The command itself was successful.
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
@@ -169,7 +172,8 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
     }
     let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
-    // Only the user knows whether their data is to be replaced, too.
+    // Directories of a project can be nested. Only the user knows whether the inner ones are to be restored,
+    // too.
     let inner =
         restored().flat_map(|volume| &volume.inner_volumes).filter(|inner| !request.names.contains(inner));
     for name in BTreeSet::from_iter(inner) {
@@ -183,17 +187,16 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         && request.backup.is_none()
         && args.of.is_none();
     let oldest = restored().filter_map(|volume| Some(volume.last_backup.as_ref()?.at)).min();
-    let age = oldest.filter(|_| is_own_latest).map(|time| format!(", which is {} old", format_age(time)));
+    let age = match oldest {
+        Some(time) if is_own_latest => format!(", which is {} old", format_age(time)),
+        _ => String::new(),
+    };
     let users = restored().flat_map(|volume| volume.used_by.iter().cloned());
     let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let names = request.names.join(", ");
     let restart =
         if services.is_empty() { String::new() } else { format!(", and restart {}", services.join(", ")) };
-    confirm(
-        &format!("Replace the data of {names} by {origin}{}{restart}?", age.unwrap_or_default()),
-        args.yes,
-    )
-    .await?;
+    confirm(&format!("Replace the data of {names} by {origin}{age}{restart}?"), args.yes).await?;
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
     let node = args.node.unwrap_or_default();
@@ -205,8 +208,8 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Returns `names` without the directories that lack a snapshot, as they do if they were first written after
-/// it.
+/// Returns `names` without the directories of the project that do not have this snapshot. A directory lacks
+/// it if it was first written after the snapshot of its stack was taken.
 async fn omit_later_directories(
     client: &Client,
     volumes: &[Volume],
@@ -220,7 +223,7 @@ async fn omit_later_directories(
             later.push(&volume.name);
         }
     }
-    // The job says that no volume has this snapshot.
+    // If no volume has the snapshot, keep all, so that the job reports the error.
     if later.len() == names.len() {
         return Ok(names.to_vec());
     }
@@ -292,19 +295,20 @@ fn is_of_stack(service: &str, stack: &str) -> bool {
 
 fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option<&'static str> {
     let spec = volume.spec.clone().unwrap_or_default();
+    if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) {
+        return Some("another stack uses it, too");
+    }
+    // A CSI volume that exists in its driver can have snapshots, although it is not a directory of a node.
+    if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) {
+        return None;
+    }
+    if !wharf_cluster::model::is_directory_volume(&spec.driver, &spec.options) {
+        return Some("it has a driver or driver_opts");
+    }
+    if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() {
+        return Some("it has no x-wharf-backup");
+    }
     match volume.homes.len() {
-        _ if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) => {
-            Some("another stack uses it, too")
-        }
-        _ if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) => {
-            None
-        }
-        _ if !wharf_cluster::model::is_directory_volume(&spec.driver, &spec.options) => {
-            Some("it has a driver or driver_opts")
-        }
-        _ if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() => {
-            Some("it has no x-wharf-backup")
-        }
         0 => Some("it is on no node yet"),
         1 => None,
         _ => Some("it has different data on several nodes"),
@@ -326,7 +330,7 @@ pub(super) async fn run_job(client: &Client, request: VolumeJobRequest) -> Resul
     follow_job(client.write(request, call).await?).await
 }
 
-/// Does the same for a job that has started.
+/// Prints the notes of a job that has started, and returns its result.
 pub(in crate::commands) async fn follow_job(
     mut progress: tonic::Streaming<wharf_proto::v1::VolumeJobProgress>,
 ) -> Result<JobResult> {

@@ -1,4 +1,8 @@
 //! Moves volumes to another node.
+//!
+//! The directories of a project can be nested, and must then be on the same node. So the *companions* of a
+//! volume follow it, one after the other. If one move fails, the volumes that have already moved are moved
+//! back.
 
 use super::copies::read_snapshots;
 use crate::{
@@ -34,7 +38,7 @@ pub(super) async fn move_volume(
             && other.homes.iter().any(|home| home.node != to && home.node_id != to)
     };
     let followers = Vec::from_iter(volumes.iter().filter(is_follower));
-    // The first move would stop the services for nothing.
+    // A volume with snapshots cannot move. Check the followers now, before the first move stops the services.
     for Volume { name: follower, .. } in &followers {
         if let Some(snapshot) = read_snapshots(client, follower).await?.first() {
             return Err(Failure::failed(sanitize(&format!(
@@ -49,7 +53,7 @@ pub(super) async fn move_volume(
     let before = follow::record_state_of_services(client, &services).await?;
     let from = moved().flat_map(|volume| &volume.homes).find(|home| home.node != to);
     let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
-    // The same command continues after an interruption between two volumes.
+    // If an earlier run was interrupted after moving the named volume, only its followers remain.
     let has_arrived =
         named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to || home.node_id == to);
     if names.is_empty() || !has_arrived {

@@ -1,4 +1,7 @@
 //! `wharf stats --since`: shows what services, nodes or routes have used.
+//!
+//! A history has one *series* for each object. Its period is divided into *steps*, and a series has one point
+//! for each step. *Marks* are events such as deployments and restarts.
 
 use crate::{
     cli::{Format, Stats},
@@ -98,8 +101,12 @@ async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHist
 
 fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
-    let headers = ["NAME", "TIME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
-    let headers = Vec::from_iter(headers.chain((kind != Kind::Route).then_some("EVENTS")));
+    let has_events = kind != Kind::Route;
+    let mut headers = vec!["NAME", "TIME"];
+    headers.extend(columns.iter().map(|(header, _)| *header));
+    if has_events {
+        headers.push("EVENTS");
+    }
     let mut rows = Vec::new();
     for series in &history.series {
         for point in &series.points {
@@ -112,7 +119,9 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
             };
             let mut events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
             events.dedup();
-            row.extend((kind != Kind::Route).then(|| events.join(", ")));
+            if has_events {
+                row.push(events.join(", "));
+            }
             rows.push(row);
         }
     }
@@ -137,9 +146,10 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
         let restarts = restarts.map(|mark| mark.count).fold(0, u64::saturating_add);
         let mut row = vec![series.name.clone()];
         row.extend(columns.iter().map(|(_, format)| format(&mean)));
-        row.extend(
-            [CPU.1(&highest), MEMORY.1(&highest), restarts.to_string()].into_iter().take(further.len()),
-        );
+        let (_, format_cpu) = CPU;
+        let (_, format_memory) = MEMORY;
+        let further_cells = [format_cpu(&highest), format_memory(&highest), restarts.to_string()];
+        row.extend(further_cells.into_iter().take(further.len()));
         rows.push(row);
     }
     fit_table(headers, rows).render()
@@ -151,7 +161,8 @@ fn summarize(series: &UsageSeries) -> (UsagePoint, UsagePoint) {
     let mut highest = UsagePoint::default();
     for point in &series.points {
         sum.add(point);
-        (highest.cpus, highest.memory) = (highest.cpus.max(point.cpus), highest.memory.max(point.memory));
+        highest.cpus = highest.cpus.max(point.cpus);
+        highest.memory = highest.memory.max(point.memory);
     }
     let count = series.points.len().max(1) as u64;
     sum.cpus /= count as f64;
