@@ -10,7 +10,7 @@ use crate::{api::Visitor, assets::link_asset, pages::View};
 /// its icon.
 type Section = (&'static str, &'static str, Action, &'static str);
 
-/// Entries before the lists that the descriptions of kinds have.
+/// Entries before the generic list pages of [`PAGES`].
 const FIRST_SECTIONS: [Section; 8] = [
     ("./", "Overview", Action::Read, "M2 9h3l2-5 3 9 2-4h4"),
     ("stacks", "Stacks", Action::Read, "M9 2l7 3.5L9 9 2 5.5zM2 9l7 3.5L16 9M2 12.5L9 16l7-3.5"),
@@ -38,7 +38,9 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 (render_title(view))
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
-                @for script in ["console.js", view.script.unwrap_or("graphs.js")] { script defer src=(link_asset(script)) {} }
+                @for script in ["console.js", view.script.unwrap_or("graphs.js")] {
+                    script defer src=(link_asset(script)) {}
+                }
             }
             body data-live[!view.section.is_empty() && view.script.is_none()] {
                 a .skip href="#main" { "Skip to the content" }
@@ -49,13 +51,17 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 dialog #confirm aria-labelledby="question" {
                     form method="dialog" {
                         p #question {}
-                        label #proof hidden { span {} input autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                        label #proof hidden {
+                            span {}
+                            input autocomplete="off" autocapitalize="off" spellcheck="false";
+                        }
                         div .actions { button autofocus { "Cancel" } button .primary value="yes" {} }
                     }
                 }
                 dialog #finder aria-label="Find" {
                     form .spread method="dialog" {
-                        input #wanted type="text" aria-label="Find" placeholder="Stack, service, host name, node, volume…" enterkeyhint="go"
+                        input #wanted type="text" aria-label="Find"
+                            placeholder="Stack, service, host name, node, volume…" enterkeyhint="go"
                             autocomplete="off" autocapitalize="off" spellcheck="false";
                         button { "Close" }
                     }
@@ -88,7 +94,9 @@ fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
             a .brand href="./" { img src=(link_asset("icon.svg")) alt="" width="26" height="26"; "Wharf" }
             @if !sections.is_empty() {
                 button #open-finder type="button" aria-keyshortcuts="/ Control+K" {
-                    svg viewBox="0 0 18 18" aria-hidden="true" { path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {} }
+                    svg viewBox="0 0 18 18" aria-hidden="true" {
+                        path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {}
+                    }
                     "Find" kbd aria-hidden="true" { "/" }
                 }
                 button #open-menu type="button" aria-expanded="false" aria-controls="menu" { "Menu" }

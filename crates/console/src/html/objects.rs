@@ -30,7 +30,9 @@ pub(crate) fn link_service(name: &str) -> Markup {
 }
 
 pub(crate) fn link_services<'a>(names: impl IntoIterator<Item = &'a String>) -> Markup {
-    html! { @for (index, name) in names.into_iter().enumerate() { @if index > 0 { ", " } (link_service(name)) } }
+    html! {
+        @for (index, name) in names.into_iter().enumerate() { @if index > 0 { ", " } (link_service(name)) }
+    }
 }
 
 pub(crate) fn link_node(name: &str) -> Markup {
@@ -95,8 +97,8 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
     table.render_first(200, tasks, |task| {
         let state =
             html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
-        // The owner of a standalone container is in its labels, which a task does not have. The shell names a
-        // refusal.
+        // The permissions of a standalone container depend on its labels, which a task does not have. So the
+        // link is offered to everyone who may run commands somewhere, and the shell's page reports a refusal.
         let may_enter = rights.allows(Action::Exec, &task.stack)
             || (task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok());
         let actions = html! {
@@ -139,8 +141,23 @@ pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {
         command: "wharf get tasks --all",
     };
     table.render_first(50, tasks, |task| {
-        let logs = html! { a href=(link("logs", "of", &task.id)) aria-label={ "Logs of the ended task " (task.name) } { "Logs" } };
-        (task.id.clone(), cells![task.name, render_task_state(task), task.message, link_node(&task.node), task.template, render_age(task.since), logs])
+        let logs = html! {
+            a href=(link("logs", "of", &task.id)) aria-label={ "Logs of the ended task " (task.name) } {
+                "Logs"
+            }
+        };
+        (
+            task.id.clone(),
+            cells![
+                task.name,
+                render_task_state(task),
+                task.message,
+                link_node(&task.node),
+                task.template,
+                render_age(task.since),
+                logs
+            ],
+        )
     })
 }
 

@@ -114,8 +114,12 @@ impl Table<'_> {
         for (cell, _) in
             cells.iter().zip(self.columns).filter(|(_, column)| !matches!(column, Column::Actions))
         {
+            // Texts are escaped, so each `<` begins a tag, and each part but the first is `TAG>CONTENT`.
             for (index, part) in cell.0.split('<').enumerate() {
-                let (tag, content) = part.split_once('>').filter(|_| index > 0).unwrap_or(("", part));
+                let (tag, content) = match part.split_once('>') {
+                    Some(pair) if index > 0 => pair,
+                    _ => ("", part),
+                };
                 if !tag.starts_with("time") {
                     text.extend([content, " "]);
                 }
@@ -136,7 +140,9 @@ impl Table<'_> {
                         tbody {
                             @for (key, cells) in rows {
                                 tr data-key=(key) {
-                                    @for (cell, column) in cells.iter().zip(self.columns) { td class=[column.class()] data-label=[column.label()] { (cell) } }
+                                    @for (cell, column) in cells.iter().zip(self.columns) {
+                                        td class=[column.class()] data-label=[column.label()] { (cell) }
+                                    }
                                 }
                             }
                         }
@@ -144,7 +150,10 @@ impl Table<'_> {
                 }
             }
             @if total > rows.len() {
-                p .muted .more { "These are " (rows.len()) " of " (total) " " (self.name) ". For all: " (super::render_command(self.command)) }
+                p .muted .more {
+                    "These are " (rows.len()) " of " (total) " " (self.name) ". For all: "
+                    (super::render_command(self.command))
+                }
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use wharf_cluster::{keywords::Keyword, model::AuditResult};
 use wharf_proto::v1::{
-    AccessRecord, Kind, ListAccessRequest, ReadAuditRequest, access_record::Value,
+    AccessRecord, AuditEntry, Kind, ListAccessRequest, ReadAuditRequest, access_record::Value,
     audit_api_client::AuditApiClient,
 };
 
@@ -17,7 +17,7 @@ use crate::{
         render_state, render_time,
         table::{
             Column::{Actions, Extra, Main},
-            Table, cells,
+            Row, Table, cells,
         },
     },
     route::{Fields, link},
@@ -67,15 +67,28 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
         let joined = groups.iter().filter(|group| account.groups.contains(&group.name));
         let roles: BTreeSet<&str> =
             account.roles.iter().chain(joined.flat_map(list_group_roles)).map(String::as_str).collect();
-        let roles = html! { code { (Vec::from_iter(roles).join(", ")) } @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) } };
+        let roles = html! {
+            code { (Vec::from_iter(roles).join(", ")) }
+            @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) }
+        };
         let question = format!("Remove {}? Its access ends at once.", record.name);
         let remove = html! {
-            @if record.name != visitor.name { (buttons::render_button("remove-user", &[("name", &record.name)], "Remove", &question)) }
+            @if record.name != visitor.name {
+                (buttons::render_button("remove-user", &[("name", &record.name)], "Remove", &question))
+            }
         };
         let expires = render_age(account.expires.unwrap_or_default());
         (
             record.name.clone(),
-            cells![name, account.kind, roles, account.groups.join(", "), expires, render_age(record.created), remove],
+            cells![
+                name,
+                account.kind,
+                roles,
+                account.groups.join(", "),
+                expires,
+                render_age(record.created),
+                remove
+            ],
         )
     });
     let form = render_form(&groups);
@@ -113,7 +126,10 @@ fn render_form(groups: &[AccessRecord]) -> Markup {
         details #add .adder {
             summary .button { "Add a user" }
             form .card .filter method="post" action="add-user" data-reset {
-                label .grow { "Name" input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                label .grow {
+                    "Name"
+                    input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false";
+                }
                 label {
                     "Role"
                     select name="role" {
@@ -121,9 +137,19 @@ fn render_form(groups: &[AccessRecord]) -> Markup {
                         @if !groups.is_empty() { option value="" { "only those of the group" } }
                     }
                 }
-                label .grow { "In the stacks" input name="stacks" placeholder="shop, team-a-*" autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                label .grow {
+                    "In the stacks"
+                    input name="stacks" placeholder="shop, team-a-*" autocomplete="off" autocapitalize="off"
+                        spellcheck="false";
+                }
                 @if !groups.is_empty() {
-                    label { "Group" select name="group" { option value="" { "none" } @for group in groups { option { (group.name) } } } }
+                    label {
+                        "Group"
+                        select name="group" {
+                            option value="" { "none" }
+                            @for group in groups { option { (group.name) } }
+                        }
+                    }
                 }
                 button .primary { "Add" }
             }
@@ -136,12 +162,42 @@ pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup 
     html! {
         div #invitation role="status" {
             div .card .problem .good {
-                p { strong { (name) " is added." } " Pass this code on. It is shown only now, and works once, until " (render_time(expires, "full")) "." }
+                p {
+                    strong { (name) " is added." }
+                    " Pass this code on. It is shown only now, and works once, until "
+                    (render_time(expires, "full")) "."
+                }
                 p { (render_command(code)) }
                 p .muted { (name) " logs in with it by: " (render_command("wharf auth login")) }
             }
         }
     }
+}
+
+fn render_audit_row(entry: &AuditEntry) -> Row {
+    let time =
+        entry.time.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    let object =
+        html! { span .long { (entry.object) } @if !entry.detail.is_empty() { small { (entry.detail) } } };
+    let user = html! { span .long { (entry.user) } };
+    let tone = match AuditResult::from_keyword(&entry.result) {
+        Some(AuditResult::Done | AuditResult::Allowed) => Tone::Good,
+        _ => Tone::Bad,
+    };
+    let result = html! {
+        (render_state(tone, &entry.result))
+        @if entry.count > 1 { small { (entry.count) " times" } }
+    };
+    let cells = cells![
+        render_time(time.unwrap_or_default(), "full"),
+        user,
+        entry.action,
+        entry.stack.replace(',', ", "),
+        object,
+        result,
+        entry.address
+    ];
+    (entry.sequence.to_string(), cells)
 }
 
 pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View> {
@@ -169,14 +225,7 @@ pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View
         Extra("From"),
     ];
     let table = Table { name: "entries", columns, empty: "No entry matches.", command: "wharf audit" };
-    let list = table.render(&entries, |entry| {
-        let time = entry.time.parse::<jiff::Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
-        let object = html! { span .long { (entry.object) } @if !entry.detail.is_empty() { small { (entry.detail) } } };
-        let user = html! { span .long { (entry.user) } };
-        let tone = if matches!(AuditResult::from_keyword(&entry.result), Some(AuditResult::Done | AuditResult::Allowed)) { Tone::Good } else { Tone::Bad };
-        let result = html! { (render_state(tone, &entry.result)) @if entry.count > 1 { small { (entry.count) " times" } } };
-        (entry.sequence.to_string(), cells![render_time(time.unwrap_or_default(), "full"), user, entry.action, entry.stack.replace(',', ", "), object, result, entry.address])
-    });
+    let list = table.render(&entries, render_audit_row);
     let content = html! {
         (render_heading("Audit log", &format!("Who has done what: the last {AUDIT_ENTRIES} entries.")))
         form #filter .filter action="audit" role="search" {
@@ -185,7 +234,10 @@ pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View
             button { "Filter" }
         }
         section #list aria-label="Entries" { (list) }
-        (render_commands(&[("Read more", "wharf audit --since 24h"), ("Send it to a server", "wharf audit server URL")]))
+        (render_commands(&[
+            ("Read more", "wharf audit --since 24h"),
+            ("Send it to a server", "wharf audit server URL"),
+        ]))
     };
     Ok(View::new("Audit log", "audit", content))
 }

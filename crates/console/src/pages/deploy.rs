@@ -33,7 +33,7 @@ const MAX_FILES: usize = 300;
 
 /// Initial content of the editor.
 #[derive(Default)]
-struct Start {
+struct EditorContent {
     /// Fields above the text.
     head: Markup,
     text: String,
@@ -54,14 +54,19 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         "" => (None, None),
         _ => (client.read_project(stack).await?, find_source(visitor, stack).await?),
     };
-    let start = match &project {
+    let editor = match &project {
         Some(project) => open_project(project, stack, query.get("file"))?,
-        None => Start {
-            head: html! { label .grow { "Stack name (default: from the file)" input name="stack" value=(stack) autocomplete="off"; } },
+        None => EditorContent {
+            head: html! {
+                label .grow {
+                    "Stack name (default: from the file)"
+                    input name="stack" value=(stack) autocomplete="off";
+                }
+            },
             variables: Some(String::new()),
             is_checked: true,
             is_yaml: true,
-            ..Start::default()
+            ..EditorContent::default()
         },
     };
     let rolled_back = if project.is_some() { list_rolled_back(visitor, stack).await? } else { Vec::new() };
@@ -77,7 +82,13 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let content = html! {
         (render_heading(&title, &format!("{summary} Nothing changes until you apply its plan.")))
         @if source.is_some() {
-            div .card .problem .warning { p { "This stack follows " a href=(link("source", "name", stack)) { "a repository" } ". A later commit replaces what you change here." } }
+            div .card .problem .warning {
+                p {
+                    "This stack follows "
+                    a href=(link("source", "name", stack)) { "a repository" }
+                    ". A later commit replaces what you change here."
+                }
+            }
         }
         @if !rolled_back.is_empty() {
             div #rolled-back .card .problem .warning {
@@ -87,28 +98,37 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                 }
             }
         }
-        form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_checked] {
+        form #deploy method="post" action="plan" autocomplete="off" data-checked[editor.is_checked] {
             div .source {
-                div .filter { (start.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
+                div .filter {
+                    (editor.head)
+                    label .button .file { "Open a file" input #open .unseen type="file"; }
+                }
                 div .editor {
                     div .sheet {
-                        div #coloured aria-hidden="true" data-yaml[start.is_yaml] {}
-                        textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) spellcheck="false"
-                            autocapitalize="off" required { "\n" (start.text) }
+                        div #coloured aria-hidden="true" data-yaml[editor.is_yaml] {}
+                        textarea #file name="file" aria-label="Text of the file" aria-describedby="findings"
+                            placeholder=(EXAMPLE) spellcheck="false"
+                            autocapitalize="off" required { "\n" (editor.text) }
                     }
                 }
                 details {
                     summary { "Variables" }
-                    @if let Some(variables) = &start.variables {
+                    @if let Some(variables) = &editor.variables {
                         label {
                             "One in each line, as in a file .env"
                             textarea name="variables" rows="4" spellcheck="false" autocapitalize="off"
                             placeholder="TAG=1.27" { "\n" (variables) }
                         }
                     }
-                    @for (name, value) in &start.environment {
+                    @for (name, value) in &editor.environment {
                         input type="hidden" name="variable" value=(name);
-                        label { (name) ", from the shell of wharf apply" textarea name="value" rows="1" spellcheck="false" autocapitalize="off" { "\n" (value) } }
+                        label {
+                            (name) ", from the shell of wharf apply"
+                            textarea name="value" rows="1" spellcheck="false" autocapitalize="off" {
+                                "\n" (value)
+                            }
+                        }
                     }
                 }
                 div .actions { button .primary { "Show the plan" } }
@@ -135,7 +155,7 @@ async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>>
 }
 
 /// Returns the editor's content for one file of a project; without a name, for its main Compose file.
-fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Start> {
+fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<EditorContent> {
     let variables_file = find_variables_file(project, stack);
     let path = match project.compose_files().first() {
         Some(main) if file.is_empty() || file == variables_file => main.as_str(),
@@ -146,11 +166,16 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
             "{path} is no text of up to 1 MiB in stack {stack}; to get all files: wharf download {stack}"
         ))
     })?;
-    let mut files: Vec<&str> = (project.files())
+    let mut files: Vec<&str> = project
+        .files()
         .filter(|(other, size)| *other != variables_file && *size <= MAX_FILE_BYTES as u64)
         .map(|(other, _)| other)
         .collect();
+    // Compose files come first.
     files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
+    let link_file = |file: &str| {
+        format!("{}&{}", link("deploy", "stack", stack), link("", "file", file).trim_start_matches('?'))
+    };
     let head = html! {
         input type="hidden" name="stack" value=(stack);
         input type="hidden" name="opened" value=(read_clock());
@@ -161,7 +186,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
                 summary { (path) }
                 ul {
                     @for other in files.iter().take(MAX_FILES) {
-                        li { a href={ (link("deploy", "stack", stack)) "&" (link("", "file", other).trim_start_matches('?')) } { (other) } }
+                        li { a href=(link_file(other)) { (other) } }
                     }
                 }
             }
@@ -170,7 +195,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
         }
     };
     let has_variables = project.read_file(&variables_file).is_ok();
-    Ok(Start {
+    Ok(EditorContent {
         head,
         text,
         variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },
@@ -190,7 +215,10 @@ pub(crate) fn render_findings(findings: &[Finding]) -> Markup {
                 div class={ "card problem " (tone.name()) } {
                     p {
                         @if finding.line > 0 {
-                            button type="button" data-line=(finding.line) data-column=(finding.column) { "Line " (finding.line) } " "
+                            button type="button" data-line=(finding.line) data-column=(finding.column) {
+                                "Line " (finding.line)
+                            }
+                            " "
                         }
                         strong { @if finding.is_error { "error: " } @else { "warning: " } } (finding.message)
                     }
@@ -218,7 +246,9 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
             input type="hidden" name="version" value=(plan.version);
             input type="hidden" name="fingerprint" value=(fingerprint);
             @if has_changes(plan) {
-                div .actions { button .primary formaction="apply" data-confirm=[question] { "Apply this plan" } }
+                div .actions {
+                    button .primary formaction="apply" data-confirm=[question] { "Apply this plan" }
+                }
             } @else {
                 p { "Nothing changes for the services." }
                 div .actions { button formaction="apply" { "Store the file" } }
@@ -235,6 +265,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         "unchanged" => Tone::Quiet,
         _ => Tone::Busy,
     };
+    let remarks = || plan.notes.iter().filter(|note| !note.is_warning);
     html! {
         ul .card .changes {
             @for change in &plan.changes {
@@ -242,20 +273,41 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                     (render_state(judge(&change.action), &change.action)) " " strong { (change.service) }
                     @if change.tasks > 0 { span .muted { " " (count(change.tasks, "task")) } }
                     @if matches!(&*change.action, "update" | "scale") {
-                        ul .differences { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
+                        ul .differences {
+                            @for difference in &change.differences {
+                                li { (difference.replace(" -> ", " → ")) }
+                            }
+                        }
                     }
-                    @for note in plan.notes.iter().filter(|note| note.service == change.service && !note.is_warning) { small { "Note: " (note.text) } }
+                    @for note in remarks().filter(|note| note.service == change.service) {
+                        small { "Note: " (note.text) }
+                    }
                 }
             }
-            @for object in &plan.objects { li { (render_state(judge(&object.action), &object.action)) " " (object.kind) " " strong { (object.name) } } }
+            @for object in &plan.objects {
+                li {
+                    (render_state(judge(&object.action), &object.action)) " " (object.kind) " "
+                    strong { (object.name) }
+                }
+            }
         }
         @for warning in plan.notes.iter().filter(|note| note.is_warning) {
-            div .card .problem .warning { p { strong { "Warning on " (warning.service) } } p .reason { (warning.text) } }
+            div .card .problem .warning {
+                p { strong { "Warning on " (warning.service) } }
+                p .reason { (warning.text) }
+            }
         }
         @for failure in &plan.unplaced {
-            @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
-            @if failure.is_wait() { p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) } } @else {
-                div .card .problem .warning { p { strong { "No node for " (tasks) " of " (failure.service) } } p .reason { (failure.reason) } }
+            @let tasks = if failure.tasks == 0 { "any task".to_owned() }
+            else { count(failure.tasks, "task") }
+            ;
+            @if failure.is_wait() {
+                p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) }
+            } @else {
+                div .card .problem .warning {
+                    p { strong { "No node for " (tasks) " of " (failure.service) } }
+                    p .reason { (failure.reason) }
+                }
             }
         }
         @if !plan.placements.is_empty() { h3 { "Nodes of the new tasks" } (render_placements(plan)) }

@@ -55,7 +55,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let stack = find_stack(&source, name).cloned().unwrap_or_default();
     let waiting = stack.wanted().filter(|wanted| wanted.state() == Some(DeploymentState::Waiting));
     let may_deploy = visitor.rights.allows(Action::Deploy, name);
-    let previews: Vec<_> = (source.stacks.iter())
+    let previews: Vec<_> = source
+        .stacks
+        .iter()
         .filter(|other| other.is_preview && !stack.is_preview)
         .map(|other| (&source, other.name.as_str()))
         .collect();
@@ -67,25 +69,37 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         })
         .collect();
     let question = format!("Deploy the newest commit of {name} now? It replaces changes by hand.");
+    let approvable = if may_deploy { waiting } else { None };
+    let stack_exists = stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some();
     let content = html! {
         header #heading {
             div {
                 h1 {
                     "Commits of "
-                    @if stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some() { a href=(link("stack", "name", name)) { (name) } }
+                    @if stack_exists { a href=(link("stack", "name", name)) { (name) } }
                     @else { (name) }
                 }
                 p .muted {
                     span role="status" { (render_progress(&source, name)) }
-                    @if let Some(running) = &stack.running { " · runs " code { (running.short_commit()) } " of " (running.short_reference()) }
+                    @if let Some(running) = &stack.running {
+                        " · runs "
+                        code { (running.short_commit()) }
+                        " of " (running.short_reference())
+                    }
                 }
             }
-            @if may_deploy { div .actions { (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question)) } }
+            @if may_deploy {
+                div .actions {
+                    (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question))
+                }
+            }
         }
         (render_problems(&problems, &visitor.rights))
-        // Its problem is only listed after a while.
-        @if !source.error.is_empty() && problems.is_empty() { div #unreadable .card .problem .warning { p .reason { (source.error) } } }
-        @if let Some(waiting) = waiting.filter(|_| may_deploy) {
+        // An unreadable repository only becomes a problem after a while. Until then, show the error here.
+        @if !source.error.is_empty() && problems.is_empty() {
+            div #unreadable .card .problem .warning { p .reason { (source.error) } }
+        }
+        @if let Some(waiting) = approvable {
             (render_loader("read-plan", name, &waiting.number.to_string()))
             div #plan data-keep { p .muted { "Reading the plan…" } }
         }
@@ -101,7 +115,10 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             h2 { "Settings" }
             dl .card .facts {
                 (render_facts(&facts))
-                @if !source.deploy_key.is_empty() { dt { "Deploy key" } dd { (render_command(&source.deploy_key)) } }
+                @if !source.deploy_key.is_empty() {
+                    dt { "Deploy key" }
+                    dd { (render_command(&source.deploy_key)) }
+                }
             }
         }
         (render_commands(&[
@@ -156,8 +173,10 @@ fn render_result(deployment: &SourceDeployment) -> Markup {
 
 /// Renders how far the wanted commit of one of a source's stacks has come.
 pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
+    if !source.error.is_empty() {
+        return render_state(Tone::Bad, "unreadable");
+    }
     match find_stack(source, stack).and_then(SourceStack::wanted) {
-        _ if !source.error.is_empty() => render_state(Tone::Bad, "unreadable"),
         Some(wanted) => render_result(wanted),
         None => render_state(Tone::Busy, "new"),
     }
@@ -174,7 +193,8 @@ fn render_commits(stack: &SourceStack) -> Markup {
         empty: "The repository has not been read yet.",
         command: "wharf source show NAME",
     };
-    // "Deploy now" replaces the attempt that its own look at the repository has begun.
+    // "Deploy now" polls the repository, which can start a deployment of the same commit that is superseded
+    // at once. Hide that duplicate.
     let mut deployments: Vec<_> = stack.deployments.iter().collect();
     deployments.dedup_by(|older, newer| {
         older.commit == newer.commit && older.state() == Some(DeploymentState::Superseded)
@@ -182,9 +202,20 @@ fn render_commits(stack: &SourceStack) -> Markup {
     table.render(&deployments, |deployment| {
         let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
         let cells = cells![
-            html! { (render_commit(deployment)) @if is_running { " " span .tag { "running" } } small { (deployment.author) } },
-            html! { (render_result(deployment)) @if !deployment.message.is_empty() { small { (deployment.message) } } },
-            html! { @if !deployment.changes.is_empty() { ul .differences { @for change in &deployment.changes { li { (change) } } } } },
+            html! {
+                (render_commit(deployment))
+                @if is_running { " " span .tag { "running" } }
+                small { (deployment.author) }
+            },
+            html! {
+                (render_result(deployment))
+                @if !deployment.message.is_empty() { small { (deployment.message) } }
+            },
+            html! {
+                @if !deployment.changes.is_empty() {
+                    ul .differences { @for change in &deployment.changes { li { (change) } } }
+                }
+            },
             render_age(deployment.created),
         ];
         (deployment.number.to_string(), cells)

@@ -47,8 +47,12 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let sources: Vec<_> = sources.iter().map(|source| (source, source.name.as_str())).collect();
     let content = html! {
         (render_list_heading("Stacks", "A stack is everything that one Compose file declares.", filter))
-        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter))) }
-        @if !sources.is_empty() { section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) } }
+        section #stacks aria-label="Stacks" {
+            (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter)))
+        }
+        @if !sources.is_empty() {
+            section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) }
+        }
     };
     let watches = vec![list_request(Kind::Service), list_request(Kind::Source)];
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
@@ -133,7 +137,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &tasks };
     let (tone, state) = judge_stack(name, services.iter(), &problems);
     let declared = stacks.first().filter(|stack| !stack.undeclared);
-    let is_project = |service: &Service| {
+    let is_from_docker_compose = |service: &Service| {
         let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
         name != RUN_STACK && container.is_some_and(|container| container.labels.contains_key(PROJECT_LABEL))
     };
@@ -142,15 +146,22 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             div {
                 h1 { (name) }
                 p .muted {
-                    span role="status" { (render_state(tone, state)) } " · " (count(services.len(), "service"))
+                    span role="status" { (render_state(tone, state)) }
+                    " · " (count(services.len(), "service"))
                     @if let Some(stack) = declared { " · changed " (render_age(stack.updated)) }
-                    @if let Some(source) = &source { " · newest commit: " (source::render_progress(source, name)) }
+                    @if let Some(source) = &source {
+                        " · newest commit: " (source::render_progress(source, name))
+                    }
                 }
             }
             div .actions {
                 a .button href=(link("logs", "stack", name)) { "Logs" }
                 @if source.is_some() { a .button href=(link("source", "name", name)) { "Commits" } }
-                @if let Some(stack) = stacks.first().filter(|_| name != RUN_STACK) { (render_actions(stack, &services, source.as_ref(), &visitor.rights)) }
+                @if name != RUN_STACK {
+                    @if let Some(stack) = stacks.first() {
+                        (render_actions(stack, &services, source.as_ref(), &visitor.rights))
+                    }
+                }
             }
         }
         (render_problems(&problems, &visitor.rights))
@@ -158,9 +169,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (render_events("Events", events.iter()))
-        @if declared.is_some() { (render_commands(&[("Get its files", &format!("wharf download {name}")), ("Change it with other files", "wharf apply -f FILE")])) }
-        @else if services.iter().any(is_project) {
-            (render_commands(&[("Change it", &format!("docker compose -p {name} up -d")), ("Remove it", &format!("docker compose -p {name} down"))]))
+        @if declared.is_some() {
+            (render_commands(&[
+                ("Get its files", &format!("wharf download {name}")),
+                ("Change it with other files", "wharf apply -f FILE"),
+            ]))
+        }
+        @else if services.iter().any(is_from_docker_compose) {
+            (render_commands(&[
+                ("Change it", &format!("docker compose -p {name} up -d")),
+                ("Remove it", &format!("docker compose -p {name} down")),
+            ]))
         }
     };
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
@@ -171,25 +190,33 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     let name = stack.name.as_str();
     let is_declared = !stack.undeclared;
     let may_deploy = is_declared && rights.allows(Action::Deploy, name);
-    let can = |switch: Switch| {
-        (if is_declared { may_deploy } else { rights.allows(Action::Restart, name) })
-            && services.iter().any(|service| switch.affects(service, is_declared))
-    };
-    let returns = if source.is_some() { " A later commit may deploy it again." } else { "" };
+    // A stack without a Compose file consists of standalone containers, which can be stopped without a
+    // deployment.
+    let may_switch = if is_declared { may_deploy } else { rights.allows(Action::Restart, name) };
+    let can =
+        |switch: Switch| may_switch && services.iter().any(|service| switch.affects(service, is_declared));
+    let redeploy_note = if source.is_some() { " A later commit may deploy it again." } else { "" };
     let mut stop = format!("Stop {name}?");
     if is_declared {
         stop += KEPT_DATA;
         let global = services.iter().filter(|service| service.mode == "global");
         stop.extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
-        stop += returns;
+        stop += redeploy_note;
     }
     let remove = format!(
         "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
-         will fail.{KEPT_DATA}{returns}"
+         will fail.{KEPT_DATA}{redeploy_note}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
-        @if can(Switch::Start) { (buttons::render_button("start-stack", &[("name", name)], "Start", &format!("Start {name} again?"))) }
+        @if can(Switch::Start) {
+            (buttons::render_button(
+                "start-stack",
+                &[("name", name)],
+                "Start",
+                &format!("Start {name} again?"),
+            ))
+        }
         @if can(Switch::Stop) { (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop)) }
         @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove)) }
     }

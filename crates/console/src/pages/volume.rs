@@ -9,7 +9,7 @@ use wharf_cluster::{
 };
 use wharf_problems::{Subject, find_subject};
 use wharf_proto::v1::{
-    Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
+    BackupPolicy, Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
     volume_job_request::What,
 };
 
@@ -45,9 +45,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     // Reading a repository is slow and may cost money, so the lists are only read again after a job.
     let last_job = work.ended_jobs.last().map_or("", |job| job.id.as_str());
     let version = format!("{} {last_job}", volume.last_backup.as_ref().map_or(0, |backup| backup.at));
+    let volume_events =
+        events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
     let content = html! {
         header #heading {
-            div { h1 { (name) } p .muted { "Volume · created " (render_age(volume.created)) @if volume.removing { " · is being deleted" } } }
+            div {
+                h1 { (name) }
+                p .muted {
+                    "Volume · created " (render_age(volume.created))
+                    @if volume.removing { " · is being deleted" }
+                }
+            }
             @if may_change(&volume, rights) { div .actions { (render_actions(&volume)) } }
         }
         (render_problems(&problems, rights))
@@ -60,22 +68,35 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 @if !volume.moving_to.is_empty() { "moving to " (volume.moving_to) }
             }
             dt { "Used by" }
-            dd { (link_services(&volume.used_by)) @if volume.used_by.is_empty() { span .muted { "no service" } } }
+            dd {
+                (link_services(&volume.used_by))
+                @if volume.used_by.is_empty() { span .muted { "no service" } }
+            }
             @if let Some(policy) = policy {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }
-                @if let Some(schedule) = find_schedule(&volume) { dt { "Schedule" } dd { (render_schedule(Some(schedule))) } }
-                (render_facts(&[
-                    ("Repository", if policy.repository.is_empty() { "that of the cluster".to_owned() } else { policy.repository.clone() }),
-                    ("Kept", policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect::<Vec<_>>().join(", ")),
-                ]))
+                @if let Some(schedule) = find_schedule(&volume) {
+                    dt { "Schedule" }
+                    dd { (render_schedule(Some(schedule))) }
+                }
+                (render_backup_policy(policy))
             }
         }
         (render_loader("list-copies", name, &version))
         div #copies .stacked data-keep { p .muted { "Reading the backups and snapshots…" } }
-        (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name)))
+        (render_events("Events", volume_events))
     };
     Ok(View { watches: vec![list_request(Kind::Volume)], ..View::new(name, "volumes", content) })
+}
+
+fn render_backup_policy(policy: &BackupPolicy) -> Markup {
+    let repository = if policy.repository.is_empty() {
+        "that of the cluster".to_owned()
+    } else {
+        policy.repository.clone()
+    };
+    let rules: Vec<String> = policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect();
+    render_facts(&[("Repository", repository), ("Kept", rules.join(", "))])
 }
 
 fn render_actions(volume: &Volume) -> Markup {
@@ -91,7 +112,12 @@ fn render_actions(volume: &Volume) -> Markup {
             ))
         }
         @if volume.used_by.is_empty() && !volume.removing {
-            (buttons::render_final("remove-volume", name, "Delete", &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back.")))
+            (buttons::render_final(
+                "remove-volume",
+                name,
+                "Delete",
+                &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back."),
+            ))
         }
     }
 }
@@ -120,7 +146,10 @@ pub(super) fn render_backup_button(volume: &Volume) -> Markup {
 }
 
 pub(super) fn find_schedule(volume: &Volume) -> Option<&Schedule> {
-    volume.spec.as_ref()?.backup.as_ref().filter(|_| volume.backups_declared)?.schedule.as_ref()
+    if !volume.backups_declared {
+        return None;
+    }
+    volume.spec.as_ref()?.backup.as_ref()?.schedule.as_ref()
 }
 
 pub(super) fn render_last_backup(volume: &Volume) -> Markup {
@@ -172,16 +201,23 @@ pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
 
 /// Renders the running jobs, and for each of `volumes` the result of the last job that a user has started.
 pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: &Rights) -> Markup {
+    // An ended job is shown if no later or running job has the same volumes, and one of them is on this page.
     let is_last = |index: usize, names: &[String]| {
         let later = work.ended_jobs[index + 1..].iter().map(|job| &job.volumes);
         !later.chain(work.jobs.iter().map(|job| &job.volumes)).any(|others| others == names)
             && volumes.iter().any(|volume| names.contains(&volume.name))
     };
-    // The volume itself has the results of its backups.
-    let ended: Vec<_> = (work.ended_jobs.iter().enumerate())
+    // The results of backups are shown with the volume instead.
+    let ended: Vec<_> = work
+        .ended_jobs
+        .iter()
+        .enumerate()
         .filter(|(index, job)| job.kind != "backup" && is_last(*index, &job.volumes))
         .map(|(_, job)| job)
         .collect();
+    let may_cancel = |names: &[String]| {
+        volumes.iter().any(|volume| names.contains(&volume.name) && may_change(volume, rights))
+    };
     html! {
         @if !work.jobs.is_empty() || !ended.is_empty() {
             section #work aria-label="Work on volumes" {
@@ -190,10 +226,16 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                     div .card .rollout data-key=(job.id) {
                         div .spread {
                             p {
-                                (render_state(Tone::Busy, &job.kind)) " of " (names) ", began " (render_age(job.started))
-                                small { (job.step) @if job.total > 0 { " · " (format_size(job.bytes)) " of " (format_size(job.total)) } }
+                                (render_state(Tone::Busy, &job.kind)) " of " (names) ", began "
+                                (render_age(job.started))
+                                small {
+                                    (job.step)
+                                    @if job.total > 0 {
+                                        " · " (format_size(job.bytes)) " of " (format_size(job.total))
+                                    }
+                                }
                             }
-                            @if volumes.iter().any(|volume| job.volumes.contains(&volume.name) && may_change(volume, rights)) {
+                            @if may_cancel(&job.volumes) {
                                 (buttons::render_button(
                                     "volume-job",
                                     &[("name", &names), ("job", "cancel"), ("id", &job.id)],
@@ -206,9 +248,12 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                     }
                 }
                 @for job in ended {
-                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") } else { (Tone::Bad, "failed") };
+                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") }
+                    else { (Tone::Bad, "failed") }
+                    ;
                     p .card .rollout data-key={ "ended " (job.id) } {
-                        "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result)) " " (render_age(job.ended))
+                        "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result))
+                        " " (render_age(job.ended))
                         @if !job.failure.is_empty() { small { (job.failure) } }
                     }
                 }
@@ -270,11 +315,18 @@ pub(crate) fn render_copies(
         let question = format!("Delete snapshot {} of {name}? Its data is lost.", copy.id);
         let fields: [(&str, &str); 3] = [("name", name), ("job", "remove-snapshot"), ("id", &copy.id)];
         let actions = html! {
-            @if may_change { (render_restore("snapshot", &copy.id)) (buttons::render_button("volume-job", &fields, "Delete", &question)) }
+            @if may_change {
+                (render_restore("snapshot", &copy.id))
+                (buttons::render_button("volume-job", &fields, "Delete", &question))
+            }
         };
         (copy.id.clone(), cells![html! { code { (copy.id) } }, render_time(copy.created, "full"), actions])
     };
-    let render_failure = |status: &tonic::Status| html! { p .card .empty .reason { "The list cannot be read: " (status.message()) } };
+    let render_failure = |status: &tonic::Status| {
+        html! {
+            p .card .empty .reason { "The list cannot be read: " (status.message()) }
+        }
+    };
     html! {
         div #copies .stacked {
             section #backups {
@@ -287,7 +339,8 @@ pub(crate) fn render_copies(
             section #snapshots {
                 h2 { "Snapshots" }
                 @match snapshots {
-                    Ok(copies) => (snapshot_table.render(&Vec::from_iter(copies.iter().rev()), render_snapshot)),
+                    Ok(copies) =>
+                        (snapshot_table.render(&Vec::from_iter(copies.iter().rev()), render_snapshot)),
                     Err(status) => (render_failure(status)),
                 }
             }
