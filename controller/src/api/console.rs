@@ -1,7 +1,11 @@
-//! Serves the web console with the rights of its client. The console makes no decisions about access: it
+//! Serves the web console with the permissions of its client. The console makes no decisions about access: it
 //! calls this controller's gRPC API in the client's name.
 //!
-//! * `public`: requests for the console's host name; `sessions`: the logins of their browsers
+//! A browser's HTTP connection can arrive inside a gRPC stream: from `wharf console` on the user's machine
+//! (`tunnel`), or from the agent of a node whose proxy serves the console's host name (`tunnel_public`).
+//!
+//! * `public`: requests for the console's host name
+//! * `sessions`: the login sessions of browsers
 
 mod public;
 mod sessions;
@@ -68,7 +72,8 @@ impl Console {
         let actor = identify_client(&self.core, caller).await;
         let actor = actor
             .map_err(|status| audit::record_refused_call(&self.core, caller, None, "Console", status))?;
-        let (caller, has_session) = (caller.clone(), caller.browser_session().is_some());
+        let has_session = caller.browser_session().is_some();
+        let caller = caller.clone();
         let transport = BoxCloneSyncService::new(self.channel.clone().map_request(
             move |mut call: http::Request<Body>| {
                 caller.set_forwarded_for(call.headers_mut());
@@ -106,11 +111,14 @@ fn describe_failure(cause: &dyn std::fmt::Display) -> Status {
 }
 
 /// Accepts the connections that `wharf console` and the agents forward.
-pub(crate) struct ConsoleService(Arc<Console>, Arc<PublicConsole>);
+pub(crate) struct ConsoleService {
+    console: Arc<Console>,
+    public: Arc<PublicConsole>,
+}
 
 impl ConsoleService {
     pub(crate) fn new(console: Arc<Console>) -> Self {
-        ConsoleService(console.clone(), PublicConsole::new(console))
+        ConsoleService { console: console.clone(), public: PublicConsole::new(console) }
     }
 }
 
@@ -126,14 +134,14 @@ impl ConsoleApi for ConsoleService {
         let node =
             Caller::from_extensions(&request)?.identity().and_then(|identity| identity.id.parse().ok());
         let node = node.ok_or_else(|| Status::permission_denied("only nodes may make this call"))?;
-        Ok(Response::new(Box::pin(self.1.clone().accept(node, request.into_inner()).await?)))
+        Ok(Response::new(Box::pin(self.public.clone().accept(node, request.into_inner()).await?)))
     }
 
     async fn create_link(
         &self,
         request: Request<CreateLinkRequest>,
     ) -> Result<Response<ConsoleLink>, Status> {
-        let call = Call::from_request(&self.0.core, &request)?;
+        let call = Call::from_request(&self.console.core, &request)?;
         let identity = Caller::from_extensions(&request)?.identity();
         let identity = identity.ok_or_else(|| Status::unauthenticated("this call needs a certificate"))?;
         sessions::create_link(&call, identity, &request.get_ref().user).await.map(Response::new)
@@ -143,7 +151,7 @@ impl ConsoleApi for ConsoleService {
         &self,
         request: Request<Streaming<EngineData>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let console = self.0.clone();
+        let console = self.console.clone();
         let caller = Caller::from_extensions(&request)?.clone();
         if request.metadata().contains_key(wharf_proto::NEEDS_LEADER_HEADER)
             && console.core.leadership.borrow().leader.is_none()
@@ -158,7 +166,7 @@ impl ConsoleApi for ConsoleService {
         });
         let connection =
             http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
-        tokio::spawn(self.0.core.stopping.clone().run_until_cancelled_owned(connection));
+        tokio::spawn(self.console.core.stopping.clone().run_until_cancelled_owned(connection));
         Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -60,8 +60,8 @@ impl GatewayService {
         }
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let address = if has_port { host.to_owned() } else { format!("{host}:443") };
-        // Members check the rights of each client. Another registry might trust everybody in the controller's
-        // network.
+        // Only a registry with a certificate of this cluster is accepted, because it authorizes each client
+        // itself. A foreign registry might trust every connection from the controller's network.
         let credentials = self.core.own_certificate.cell.get();
         fetch_certificate(&address, Role::Registry, &credentials).await.map_err(|error| {
             Status::failed_precondition(format!("the controller finds no registry of its cluster: {error}"))
@@ -114,7 +114,8 @@ impl GatewayApi for GatewayService {
             let _ = copy_bidirectional(&mut client, &mut registry).await;
         };
         let copy = tokio::spawn(self.core.stopping.clone().run_until_cancelled_owned(copy));
-        // The gate drops the responses when the caller loses its rights, which must end both directions.
+        // When the caller loses its permissions, the access gate drops the response stream. The stream owns
+        // the copy task and the permit, so that this also ends the other direction.
         let held = (AbortOnDropHandle::new(copy), permit);
         Ok(Response::new(Box::pin(responses.map(move |response| {
             let _held = &held;
@@ -137,10 +138,10 @@ impl GatewayApi for GatewayService {
             message.names.iter().map(|name| SubjectName::from_address(name)).collect();
         let names = names.map_err(|error| Status::invalid_argument(format!("names: {error}")))?;
         let own = &self.core.own_certificate.cell;
-        let is_complete = || names.iter().all(|name| own.get().leaf().names.contains(name));
-        let is_new = !is_complete();
+        let has_all_names = || names.iter().all(|name| own.get().leaf().names.contains(name));
+        let is_new = !has_all_names();
         update_own_certificate(&self.core, &names);
-        if !is_complete() {
+        if !has_all_names() {
             return Err(Status::unavailable(
                 "this controller cannot sign a new certificate now; see its log",
             ));

@@ -1,5 +1,6 @@
-//! Issues certificates: with a join token for a new member, with the current certificate for a renewal.
-//! [`login`] handles the certificates of accounts.
+//! The gRPC service that issues certificates: to a new member (agent, controller or registry) that presents a
+//! join token, and for a renewal with the current certificate. [`login`] handles the certificates of
+//! accounts. The service also passes the key that encrypts secrets between controllers (`share_vault`).
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -119,8 +120,8 @@ impl IdentityService {
             );
         }
         match identity.role {
-            // Thousands of nodes can join or renew at once. And a new voter cannot help to commit before it
-            // has its response.
+            // Do not wait for the audit entry: thousands of nodes can join or renew at once, and a new voter
+            // cannot help to commit the entry before it has received its response.
             Role::Agent | Role::Controller => audit::record_later(&self.core, entry),
             Role::Registry | Role::Admin | Role::User => audit::record_or_queue(&self.core, entry).await,
         }
@@ -196,15 +197,19 @@ struct Member {
     names: Vec<SubjectName>,
 }
 
-/// Refuses the host name or address of a controller, unless the registry runs on that machine. `docker` knows
-/// the controllers only by these names, so it would take the registry for one of them.
+/// Refuses to put the host name or address of a controller into a registry's certificate, unless the registry
+/// runs on that machine. `docker` verifies controllers only by these names, so the registry could impersonate
+/// a controller.
 async fn check_registry_names(
     controllers: &[String],
     names: &[SubjectName],
     remote: IpAddr,
 ) -> Result<(), Status> {
     let remote = remote.to_canonical();
-    for address in controllers.iter().filter(|_| !remote.is_loopback()) {
+    if remote.is_loopback() {
+        return Ok(());
+    }
+    for address in controllers {
         let Some(name) = SubjectName::from_address(address).ok().filter(|name| names.contains(name)) else {
             continue;
         };
@@ -219,8 +224,8 @@ async fn check_registry_names(
     Ok(())
 }
 
-/// Returns an address with a name by which clients know the controllers. Every machine may have the names of
-/// its loopback interface.
+/// Converts a name from this controller's certificate to an address for `lookup_host`. Returns `None` for
+/// loopback names, which any machine may have in its certificate.
 fn to_remote_address(name: &SubjectName) -> Option<String> {
     match name {
         SubjectName::Ip(ip) => (!ip.is_loopback()).then(|| SocketAddr::new(*ip, 0).to_string()),
@@ -261,8 +266,8 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
         Role::Controller => identity.id.parse().is_ok_and(|id: ControllerId| state.controller(id).is_some()),
         // The gate has already refused revoked registries.
         Role::Registry => true,
-        // This identity has no certificate and cannot be revoked, so a forged one must end with its
-        // authority.
+        // The admin of `docker.sock` never gets a certificate and cannot be revoked. If somebody forges one,
+        // it must not be renewed, so that it ends when the CA is rotated.
         Role::Admin => identity.id != crate::access::holders::SOCKET_ADMIN_ID,
         Role::User => false,
     };
@@ -338,7 +343,8 @@ impl IdentityApi for IdentityService {
             RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() }
         };
         tracing::info!(identity = %leaf.identity, "renewed a certificate");
-        // In a rotation, this shows an admin who has got a certificate of the new authority.
+        // Renewals of agents and controllers are audited only while the CA is being rotated. The audit log
+        // then shows who has received a certificate of the new CA.
         if state.rotation().is_some() || !matches!(leaf.identity.role, Role::Agent | Role::Controller) {
             self.record_certificate(
                 audit::describe("certificate.renew", ""),

@@ -48,8 +48,12 @@ impl RegistryApi for RegistryService {
     async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {
         let state = self.core.read_latest().await?.state;
         // Only a registry that caches images of other registries needs their passwords.
-        let hosts = state.registries().filter(|_| state.cache_registry().is_some());
-        let mut settings = create_registry_settings(&state, hosts.map(|registry| &*registry.host));
+        let hosts: Vec<&str> = if state.cache_registry().is_some() {
+            state.registries().map(|registry| &*registry.host).collect()
+        } else {
+            Vec::new()
+        };
+        let mut settings = create_registry_settings(&state, hosts.into_iter());
         self.core.vault.decrypt_logins(&state, &mut settings.logins);
         Ok(Response::new(settings))
     }

@@ -1,6 +1,16 @@
-//! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks
-//! each call and selects the controller that handles it. Also serves the Docker Engine API, the metrics and
-//! the console.
+//! Serves all ports of a controller. All gRPC services share one TLS port. The gate (`access::gate`) in front
+//! of them authorizes each call and selects the controller that handles it.
+//!
+//! The connections of that port are split after the TLS handshake:
+//!
+//! ```text
+//! no client certificate        -> gRPC server for anonymous clients (joins, logins)
+//! certificate, Raft protocol   -> gRPC server on the Raft thread
+//! certificate, HTTP/1.1        -> Docker Engine API, if it is enabled
+//! certificate, HTTP/2          -> main gRPC server
+//! ```
+//!
+//! The Docker Engine API also has listeners of its own. The metrics and the console share another port.
 
 use std::sync::Arc;
 
@@ -71,20 +81,21 @@ pub(crate) async fn serve(
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());
     let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
-    let (members, strangers) = incoming.split(|stream| stream.peer().leaf().is_some());
+    let (members, anonymous) = incoming.split(|stream| stream.peer().leaf().is_some());
     let (peers, members) = members.split(ServerStream::is_for_raft);
     // Clients of gRPC choose HTTP/2 in the handshake. Docker's clients choose HTTP/1.1 or nothing.
     let is_for_docker: fn(&ServerStream) -> bool =
         if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
     let (docker_clients, members) = members.split(is_for_docker);
     let stopped = || core.stopping.clone().cancelled_owned();
-    // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait
-    // for longer than an election takes. This server ends with the replica at the latest.
+    // Raft connections are served on the replica's own thread. On the main runtime, their messages would
+    // queue behind the sessions of thousands of nodes for longer than the election timeout. This server ends
+    // with the replica at the latest.
     let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
     core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
     let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
-    let strangers = anonymous_grpc_server().serve_with_incoming_shutdown(gate, strangers, stopped());
-    let grpc = async { tokio::try_join!(members, strangers).context("the server failed") };
+    let anonymous = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
+    let grpc = async { tokio::try_join!(members, anonymous).context("the server failed") };
     let endpoint = engine::serve(engine, docker, docker_clients, &credentials, stopping).err_into();
     let metrics = metrics::serve(collector, console, metrics_port).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;

@@ -153,14 +153,16 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     })
 }
 
-/// Returns the labels of a service. The cluster does not store `expose`, so a label has its port for routes
-/// that name none.
+/// Returns the labels of a service. The cluster does not store `expose`. So if the service has routes, its
+/// lowest exposed TCP port is added as a label, as the default for routes that name no port.
 fn convert_labels(service: &compose::Service) -> Labels {
     let mut labels = service.deploy.labels.clone();
     let tcp_ports =
         service.expose.iter().map(|port| port.trim_end_matches("/tcp")).filter(|port| !port.contains('/'));
     let lowest = tcp_ports.filter_map(|range| range.split('-').next()?.parse::<u16>().ok()).min();
-    if let Some(port) = lowest.filter(|_| has_route_labels([&service.container.labels, &labels])) {
+    if let Some(port) = lowest
+        && has_route_labels([&service.container.labels, &labels])
+    {
         labels.insert(EXPOSED_PORT_LABEL.to_owned(), port.to_string());
     }
     labels

@@ -1,8 +1,13 @@
-//! Env files that SOPS has encrypted.
+//! Handles env files that SOPS has encrypted, without having their keys at load time.
 //!
-//! Loading needs no key: each encrypted variable gets a mark such as `<encrypted:PASSWORD>` as its value. So
-//! no project, message or spec contains a plain value. Marks are only accepted where the cluster can keep
-//! their values secret.
+//! 1. `add_file` replaces each encrypted value by a mark, a text such as `<encrypted:PASSWORD>`. Marks pass
+//!    through interpolation like any value, so no loaded project, message or spec contains a plain value.
+//! 2. `reject_visible_marks` reports marks outside `environment` and the `content` of secrets, because the
+//!    cluster can keep values secret only there.
+//! 3. At deployment, `decrypt` returns the plain value of each mark. `convert::encrypted` stores the values
+//!    in secrets.
+//!
+//! The `reject_ciphertext` functions catch SOPS ciphertext in files that were not recognized as encrypted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,6 +24,9 @@ use crate::tree::{Map, Node, Scalar, Style, Value};
 /// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their
 /// values.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
+
+/// Approximate size of an entry of a map, without its texts.
+const MAP_ENTRY_BYTES: usize = 64;
 
 const CIPHERTEXT: &str = "the value is encrypted by SOPS, and cannot be decrypted here";
 const CIPHERTEXT_HINT: &str = "use the whole file as sops has written it, without added quotes or other line breaks; change it only with: sops edit FILE";
@@ -59,7 +67,8 @@ struct MarkedFile {
     format: Format,
     /// Variables to which its values can refer.
     outer: Variables,
-    /// Name of the mark of each variable, if it is encrypted.
+    /// For each variable of `file`, in order: the name of its mark, or `None` if the variable is not
+    /// encrypted.
     marks: Vec<Option<String>>,
 }
 
@@ -159,15 +168,19 @@ impl EncryptedVariables {
         if let Some(known) = self.files.iter().find(|known| **known == new && known.outer == new.outer) {
             return known.parse_with_marks(variables);
         }
-        let kept = self.files.iter().chain([&new]).flat_map(|marked| &marked.outer);
-        // An entry of a map takes about 64 bytes.
-        if kept.map(|(name, value)| name.len() + value.len() + 64).sum::<usize>() > MAX_BYTES {
+        // Each file keeps a copy of the outer variables until it is decrypted. Limit the memory for these
+        // copies.
+        let kept_variables = self.files.iter().chain([&new]).flat_map(|marked| &marked.outer);
+        let kept_bytes: usize =
+            kept_variables.map(|(name, value)| name.len() + value.len() + MAP_ENTRY_BYTES).sum();
+        if kept_bytes > MAX_BYTES {
             return Err(create_file_error("the project has too many encrypted files and variables"));
         }
         for variable in &variables {
             let name = variable.name.split_whitespace().last().unwrap_or_default();
             let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-            new.marks.push(variable.value.is_none().then(|| self.names.add(&name)));
+            let is_encrypted = variable.value.is_none();
+            new.marks.push(is_encrypted.then(|| self.names.add(&name)));
         }
         let parsed = new.parse_with_marks(variables);
         self.files.push(new);
@@ -231,20 +244,22 @@ impl EncryptedVariables {
 }
 
 impl MarkedFile {
+    /// Parses the file with marks in place of the encrypted values. Fails unless each mark ends up as the
+    /// whole value of the variable in its line.
     fn parse_with_marks(&self, mut variables: Vec<wharf_sops::Variable>) -> Result<EnvFile, LineError> {
-        let mut marks = BTreeSet::new();
+        let mut missing_marks = BTreeSet::new();
         for (variable, name) in variables.iter_mut().zip(&self.marks) {
             if let Some(name) = name {
                 variable.value = Some(format_mark(name));
-                marks.insert((variable.line, format_mark(name)));
+                missing_marks.insert((variable.line, format_mark(name)));
             }
         }
         let parsed = self.parse(&variables, &self.outer)?;
         for variable in &parsed.variables {
-            marks.remove(&(variable.line, variable.value.clone()));
+            missing_marks.remove(&(variable.line, variable.value.clone()));
         }
-        // After an open quote, for example, a line is a part of another value.
-        match marks.first() {
+        // A mark is missing if its line has become part of another value, for example after an open quote.
+        match missing_marks.first() {
             Some((line, _)) => {
                 Err(LineError { line: *line, message: "expected NAME=VALUE".to_owned(), hint: None })
             }
@@ -263,6 +278,8 @@ impl MarkedFile {
         if self.file.format() != wharf_sops::Format::Dotenv {
             return Ok(EnvFile { variables: variables.iter().map(convert).collect(), ..EnvFile::default() });
         }
+        // Rebuild the text with each variable in its original line, so that errors have the right line
+        // numbers.
         let mut text = String::new();
         let mut last_line = 1;
         for Variable { name, value, line } in variables.iter().map(convert) {
@@ -287,7 +304,7 @@ impl MarkedFile {
             *value = insert_marked_values(value, known, budget).context(TOO_LARGE)?;
         }
         let variables = self.file.decrypt_variables(key)?;
-        // The messages of the parser can quote parts of a value.
+        // The parser's own messages are not used, because they can quote parts of a secret value.
         let malformed = |line: usize| {
             anyhow!("the value in line {line} has an open quote or a wrong $; put it in single quotes")
         };

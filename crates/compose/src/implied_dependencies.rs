@@ -13,6 +13,15 @@ pub(crate) const CONTAINER_PREFIX: &str = "container:";
 /// Keys that can refer to the namespace of another service.
 const NAMESPACE_KEYS: [&str; 3] = ["network_mode", "ipc", "pid"];
 
+/// Dependency that a key other than `depends_on` implies.
+struct ImpliedDependency {
+    service: String,
+    /// Position of the reference to that service.
+    pos: Pos,
+    /// Whether a restart of the dependency restarts the dependent service.
+    restart: bool,
+}
+
 /// Replaces references to containers by references to services, if a service has this `container_name`.
 pub(crate) fn resolve_container_names(root: &mut Map) {
     let Some(services) = root.get_mut("services").and_then(|entry| entry.value.as_map_mut()) else { return };
@@ -54,7 +63,7 @@ pub(crate) fn add_to_services(root: &mut Map) {
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for service in services.into_iter().flatten().filter_map(|(_, entry)| entry.value.as_map_mut()) {
         let implied = find_implied_dependencies(service);
-        let Some((_, first_pos, _)) = implied.first() else { continue };
+        let Some(ImpliedDependency { pos: first_pos, .. }) = implied.first() else { continue };
         let no_dependencies = Node::new(*first_pos, Value::Map(Map::new()));
         let empty = Entry { key_pos: *first_pos, value: no_dependencies.clone() };
         let declared = &mut service.entry("depends_on".to_owned()).or_insert(empty).value;
@@ -64,7 +73,7 @@ pub(crate) fn add_to_services(root: &mut Map) {
         }
         // A list in `depends_on` was already converted to a mapping when its file was read.
         let Some(dependencies) = declared.as_map_mut() else { continue };
-        for (name, pos, restart) in implied {
+        for ImpliedDependency { service: name, pos, restart } in implied {
             let text = |text: &str| Node::text(pos, text);
             dependencies.entry(name).or_insert_with(|| Entry {
                 key_pos: pos,
@@ -80,9 +89,8 @@ pub(crate) fn add_to_services(root: &mut Map) {
     }
 }
 
-/// Returns the services that a service depends on, with the position of the reference and whether a restart
-/// of the dependency restarts the service. Both are as in Docker Compose.
-fn find_implied_dependencies(service: &Map) -> Vec<(String, Pos, bool)> {
+/// Returns the implied dependencies of a service, by the rules of Docker Compose.
+fn find_implied_dependencies(service: &Map) -> Vec<ImpliedDependency> {
     let mut found = Vec::new();
     for (key, restart) in [("links", true), ("volumes_from", false)] {
         let Some(Value::List(items)) = service.get(key).map(|entry| &entry.value.value) else { continue };
@@ -90,14 +98,14 @@ fn find_implied_dependencies(service: &Map) -> Vec<(String, Pos, bool)> {
             let name = item.as_text().and_then(|text| text.split(':').next()).unwrap_or_default();
             // References to containers are rejected when `volumes_from` is parsed.
             if !name.is_empty() && name != "container" {
-                found.push((name.to_owned(), item.pos, restart));
+                found.push(ImpliedDependency { service: name.to_owned(), pos: item.pos, restart });
             }
         }
     }
     for key in NAMESPACE_KEYS {
         let Some(node) = service.get(key).map(|entry| &entry.value) else { continue };
         if let Some(name) = node.as_text().and_then(|text| text.strip_prefix(SERVICE_PREFIX)) {
-            found.push((name.trim().to_owned(), node.pos, true));
+            found.push(ImpliedDependency { service: name.trim().to_owned(), pos: node.pos, restart: true });
         }
     }
     found

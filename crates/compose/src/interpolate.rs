@@ -110,8 +110,8 @@ pub(crate) fn substitute(
     let closing_braces = match_braces(&chars);
     let mut interpolator =
         Interpolator { chars: &chars, closing_braces, at: 0, variables, unset, first_unset: None };
-    // The whole text is used.
-    let result = interpolator.read_text(TextEnd::Input, true, 0)?;
+    let is_used = true;
+    let result = interpolator.read_text(TextEnd::Input, is_used, 0)?;
     match interpolator.first_unset {
         Some(offset) if contains_password_hash(text) => Err(InterpolationError {
             offset,
@@ -165,6 +165,11 @@ enum TextEnd {
     NextBrace,
 }
 
+/// Recursive descent parser that evaluates while it reads.
+///
+/// The parameter `is_used` of its methods is false inside a part whose value is discarded, such as `$B` in
+/// `${A:-$B}` if `A` is set. Such a part is still parsed, but its unset variables cause no warnings or
+/// errors.
 struct Interpolator<'a> {
     chars: &'a [char],
     /// Position of the `}` of each `{`.
@@ -178,8 +183,7 @@ struct Interpolator<'a> {
 }
 
 impl Interpolator<'_> {
-    /// Reads to the end of a text. An unused default is skipped (`is_used` is false), so that its variables
-    /// cause no errors.
+    /// Reads up to `end`, and returns the text with its variables replaced.
     fn read_text(&mut self, end: TextEnd, is_used: bool, depth: usize) -> Result<String, InterpolationError> {
         if depth > MAX_NESTING {
             return Err(create_error(
@@ -267,7 +271,8 @@ impl Interpolator<'_> {
         };
         self.at += 1;
         // `+` uses its word if the variable has a value. `-` and `?` use their word if it has none.
-        let is_word_used = is_used && (operator == '+') == value.is_some();
+        let needs_word = if operator == '+' { value.is_some() } else { value.is_none() };
+        let is_word_used = is_used && needs_word;
         // `start` is the position of the dollar sign.
         let end = self.closing_braces.get(&(start + 1)).map_or(TextEnd::NextBrace, |at| TextEnd::Brace(*at));
         let word = self.read_text(end, is_word_used, depth + 1)?;

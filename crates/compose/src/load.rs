@@ -131,6 +131,7 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     let documents: Vec<ComposeDocument> = documents.into_iter().collect::<Option<Vec<_>>>()?.concat();
     let project_dir = input.find_project_dir();
     let mut variables = read_variables(session, input, &project_dir);
+    // The loader needs the values of the `COMPOSE_*` settings now, so they must not be encrypted.
     let is_setting =
         |name: &str| name.starts_with("COMPOSE_") && (name != NAME_VARIABLE || input.project_name.is_none());
     for (name, value) in variables.iter().filter(|(name, _)| is_setting(name)) {
@@ -141,7 +142,8 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     let settings = ProjectSettings { dir: &project_dir, variables: &variables, included_by: &[] };
     let mut root = load_files(session, documents, &settings);
     merge::remove_reset_values(&mut root);
-    // Extended files and entries without a value can have added marks.
+    // A mark stands for an encrypted value (see `encrypted`). Check again after the merge, because extended
+    // files and entries without a value can have added marks.
     session.encrypted.reject_visible_marks(&mut root, &mut session.report);
     crate::encrypted::reject_ciphertext_in_services(&root, &mut session.report);
     // A reference such as `network_mode: container:NAME` becomes one to the service with this

@@ -156,10 +156,13 @@ pub fn normalise_value(name: &str, value: &str) -> Result<String, Problem> {
         "max-buffer-size" => parse_bytes(value)
             .map(|bytes| bytes.to_string())
             .map_err(|_| Problem::new(format!("{value:?} is not a size"), "write a size such as 4m")),
-        "env-regex" | "labels-regex" => regex::Regex::new(value).map(|_| value.to_owned()).map_err(|_| {
-            let hint = "write an expression such as ^com\\.example\\.";
-            Problem::new(format!("{value:?} is not a valid regular expression"), hint)
-        }),
+        "env-regex" | "labels-regex" => match regex::Regex::new(value) {
+    Ok(_) => Ok(value.to_owned()),
+    Err(_) => {
+        let hint = "write an expression such as ^com\\.example\\.";
+        Err(Problem::new(format!("{value:?} is not a valid regular expression"), hint))
+    }
+},
         _ => Ok(value.to_owned()),
     }
 }
@@ -170,7 +173,7 @@ fn normalise_syslog_address(text: &str) -> Option<String> {
         "unix" | "unixgram" => address.starts_with('/').then(|| text.to_owned()),
         "udp" | "tcp" | "tcp+tls" if !address.is_empty() => match address.rsplit_once(':') {
             // In an IPv6 address such as `[::1]`, the last colon does not separate a port.
-            Some((_, port)) if !port.ends_with(']') => port.parse::<u16>().ok().map(|_| text.to_owned()),
+            Some((_, port)) if !port.ends_with(']') => port.parse::<u16>().is_ok().then(|| text.to_owned()),
             // 514 is Docker's default port, also with TLS.
             _ => Some(format!("{text}:514")),
         },

@@ -1,8 +1,15 @@
-//! Answers the requests for the console's host name. A node's proxy ends TLS, and its agent carries the
-//! connection to the leader.
+//! Answers the requests for the console's public host name. A node's proxy terminates TLS, and the node's
+//! agent tunnels the connection to the leader.
 //!
-//! Anybody can send these requests. Without a login, none causes a write or a request to a provider beyond
-//! fixed limits.
+//! A browser without a session cookie gets the login page. There are two ways to obtain the cookie:
+//!
+//! * With an identity provider: `GET /login?provider=NAME` sets the attempt cookie and redirects to the
+//!   provider, which redirects back to `/login-callback`.
+//! * With a one-time link from `wharf console --link`: the login page sends the link's secret in `POST
+//!   /login`.
+//!
+//! The webhooks of Git forges arrive at the same host name. Anybody can send all these requests, so fixed
+//! limits bound the writes and the requests to providers that an anonymous client can cause.
 
 use std::{
     collections::BTreeMap,
@@ -56,9 +63,10 @@ const MAX_FORM_BYTES: usize = 256;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of connections of all nodes.
 const MAX_CONNECTIONS: usize = 1024;
-/// Largest number of open steps of logins, and also of open webhooks. Both need no login, and may be slow. An
-/// address gets at most 16 of each, and the other connections of a node stay free for visitors.
-const MAX_STRANGERS: usize = 96;
+/// Largest number of concurrent login requests, and also of concurrent webhooks. Both are anonymous and may
+/// be slow. An IP address may use at most 16 of each. The limit leaves the other connections of a node free
+/// for logged-in users.
+const MAX_ANONYMOUS_REQUESTS: usize = 96;
 /// Interval at which a connection checks that it may stay open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,7 +77,7 @@ pub(super) struct PublicConsole {
     core: Arc<Core>,
     console: Arc<Console>,
     providers: BrowserLogins,
-    /// Steps of logins by address.
+    /// Limits the login requests per IP address.
     attempts: Throttle,
     connections: Arc<Semaphore>,
     open_logins: Semaphore,
@@ -84,8 +92,8 @@ impl PublicConsole {
             providers: BrowserLogins::default(),
             attempts: Throttle::default(),
             connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            open_logins: Semaphore::new(MAX_STRANGERS),
-            open_webhooks: Semaphore::new(MAX_STRANGERS),
+            open_logins: Semaphore::new(MAX_ANONYMOUS_REQUESTS),
+            open_webhooks: Semaphore::new(MAX_ANONYMOUS_REQUESTS),
         })
     }
 
@@ -105,10 +113,11 @@ impl PublicConsole {
             .map_err(|_| Status::resource_exhausted("the console has too many connections; try again"))?;
         let thread = self.console.find_thread().await?.clone();
         let (stream, responses) = open_tunnel(requests);
-        // A proxy sends the requests of all browsers through a connection, until one of them makes it its
-        // WebSocket.
+        // A proxy reuses a connection for the requests of all browsers, until one request upgrades it to a
+        // WebSocket. From then on, the connection belongs to that user, and it is closed when the user's
+        // login ends.
         let owner: Arc<OnceLock<Caller>> = Arc::default();
-        let known_owner = owner.clone();
+        let websocket_owner = owner.clone();
         let service = service_fn(move |request| {
             let public = self.clone();
             let owner = owner.clone();
@@ -127,7 +136,7 @@ impl PublicConsole {
             let is_logged_in =
                 |caller: &Caller| find_actor(&core.published.state(), caller, clock::now()).is_ok();
             while may_forward(&core, node)
-                && known_owner.get().is_none_or(is_logged_in)
+                && websocket_owner.get().is_none_or(is_logged_in)
                 && !core.stopping.is_cancelled()
             {
                 tokio::time::sleep(CHECK_INTERVAL).await;
@@ -136,6 +145,8 @@ impl PublicConsole {
         }))
     }
 
+    /// Refuses a request that has not used HTTPS or is for another host. Answers all others, with an HSTS
+    /// header.
     async fn answer_securely(&self, request: Request<Incoming>) -> Response<Body> {
         let host = self.core.published.state().proxy_settings().console_host.clone();
         let Some(origin) = find_origin(request.headers(), &host) else {
@@ -156,8 +167,8 @@ impl PublicConsole {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let is_read = method == Method::GET && !request.headers().contains_key(header::UPGRADE);
-        // Browsers send cookies with the requests of other hosts in the same domain, too, which may belong to
-        // any user.
+        // CSRF protection. `SameSite` is not enough: browsers also send the cookies with requests from other
+        // hosts of the same domain, which may belong to any user.
         let is_foreign = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
         match (&method, uri.path()) {
@@ -180,8 +191,8 @@ impl PublicConsole {
         }
     }
 
-    /// Answers a step of a login. The address's attempt lasts until the end, so that its slow requests cannot
-    /// take all permits.
+    /// Answers a step of a login. The throttle counts the request until it ends, so that slow requests from
+    /// one IP address cannot take all permits of `open_logins`.
     async fn answer_login(
         &self,
         origin: &str,
@@ -209,6 +220,7 @@ impl PublicConsole {
         }
     }
 
+    /// Serves a page of the console if the request has a valid session cookie, and the login page otherwise.
     async fn answer_visitor(&self, address: SocketAddr, mut request: Request<Incoming>) -> Response<Body> {
         let secret = find_cookie(request.headers(), SESSION_COOKIE);
         let visitor = sessions::find_visitor(&self.core.published.state(), secret, address);

@@ -1,5 +1,8 @@
-//! Opens and ends the logins of browsers, and creates the links that give them. The state has only the hashes
-//! of their secrets.
+//! Opens and closes the login sessions of browsers, and creates one-time login links.
+//!
+//! A browser's cookie and a link both contain a random secret. The replicated state stores a `ConsoleSession`
+//! with only the hash of that secret, and `is_link` distinguishes the two kinds. Redeeming a link replaces
+//! its record with the record of a new cookie.
 
 use std::net::SocketAddr;
 
@@ -107,7 +110,8 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
         let checked = call.rights().check_anywhere(Action::Manage);
         checked.map_err(|refusal| call.record_failure(entry.clone(), refuse(refusal)))?;
         match state.access_record(AccessKind::Account, user).map(|record| &record.value) {
-            // The provider decides about its people, and tokens are for programs.
+            // Only local users get links. People of an identity provider log in there, and tokens are for
+            // programs.
             Some(AccessValue::Account(account)) if account.kind == AccountKind::User => {
                 (HolderRole::User, account.id.to_string())
             }
@@ -124,6 +128,7 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
     Ok(ConsoleLink { url, user: name.to_owned(), seconds: LINK_SECONDS })
 }
 
+/// Returns a new secret, and the record for the state that contains its hash.
 fn create_session(
     state: &State,
     role: HolderRole,
@@ -131,11 +136,15 @@ fn create_session(
     is_link: bool,
 ) -> Result<(String, ConsoleSession), Status> {
     let secret = generate_secret()?;
-    let longest = clock::now().plus_millis(1000 * if is_link { LINK_SECONDS } else { SESSION_SECONDS });
-    // Another login of the same person renews the account, but must not renew this browser.
-    let of_account =
-        state.account(holder).filter(|_| role == HolderRole::User).and_then(|(_, account)| account.expires);
-    let expires = of_account.map_or(longest, |end| end.min(longest));
+    let lifetime_seconds = if is_link { LINK_SECONDS } else { SESSION_SECONDS };
+    let latest_end = clock::now().plus_millis(1000 * lifetime_seconds);
+    // The account's present expiry is copied: another login of the same person renews the account, but must
+    // not renew this session.
+    let account_end = match state.account(holder) {
+        Some((_, account)) if role == HolderRole::User => account.expires,
+        _ => None,
+    };
+    let expires = account_end.map_or(latest_end, |end| end.min(latest_end));
     let session =
         ConsoleSession { hash: hash_secret(&secret), role, holder: holder.to_owned(), expires, is_link };
     Ok((secret, session))

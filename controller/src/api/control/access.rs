@@ -58,7 +58,7 @@ fn convert_record(state: &State, rights: &Rights, record: &AccessRecord) -> v1::
 /// Returns the usage of each service. The services that the client may not see have one sum without a name.
 fn list_usage(state: &State, rights: &Rights, quota: &Quota) -> Vec<v1::QuotaUsage> {
     let mut listed = Vec::new();
-    let mut others = Usage::default();
+    let mut hidden_usage = Usage::default();
     let convert = |service: String, Usage { nano_cpus, memory, tasks, ports }| v1::QuotaUsage {
         service,
         nano_cpus,
@@ -76,10 +76,12 @@ fn list_usage(state: &State, rights: &Rights, quota: &Quota) -> Vec<v1::QuotaUsa
                 list_missing_limits(quota, &service.spec).into_iter().map(str::to_owned).collect();
             listed.push(v1::QuotaUsage { missing_limits, ..convert(name.to_string(), usage) });
         } else {
-            others = others.plus(usage);
+            hidden_usage = hidden_usage.plus(usage);
         }
     }
-    listed.extend((others != Usage::default()).then(|| convert(String::new(), others)));
+    if hidden_usage != Usage::default() {
+        listed.push(convert(String::new(), hidden_usage));
+    }
     listed
 }
 
@@ -87,14 +89,15 @@ fn list_usage(state: &State, rights: &Rights, quota: &Quota) -> Vec<v1::QuotaUsa
 pub(super) async fn store(call: &Call, request: StoreAccessRequest) -> Result<WriteResponse, Status> {
     let record = request.record.ok_or_else(|| Status::invalid_argument("record: is missing"))?;
     let mut value = convert_access_record(&record)?;
-    // Clients never get the hash, so they cannot send it back. If it has changed since, so has the version.
+    // Clients never receive the hash of a secret, so an empty hash means "keep the stored secret". If the
+    // secret has changed since the client read the record, so has the record's version, and the write fails.
     if let AccessValue::Account(account) = &mut value
         && account.secret.as_ref().is_some_and(|secret| secret.hash.is_empty())
     {
         account.secret =
             call.published.state().account(&account.id).and_then(|(_, known)| known.secret.clone());
     }
-    // Only admins may have the leader contact a server. The write refuses the others.
+    // Only admins may make the leader contact a server. For other clients, `write` below fails anyway.
     if let AccessValue::Provider(provider) = &value
         && request.try_provider
         && call.rights().is_admin()
@@ -120,7 +123,8 @@ pub(super) async fn remove(call: &Call, request: RemoveAccessRequest) -> Result<
 pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Result<GetRightsResponse, Status> {
     let state = call.read_latest().await?.state;
     let (name, account, rights) = if request.account.is_empty() {
-        // A container has an account, too, but can have fewer rights.
+        // A container also acts under an account, but may have fewer permissions than the account. So the
+        // account's roles are shown only if the client has the account's name.
         let own = call.actor.account.as_ref().and_then(|id| state.account(id));
         let account = own.filter(|(name, _)| **name == call.actor.name).map(|(_, account)| account);
         let rights =

@@ -62,9 +62,9 @@ pub(super) async fn create(
     if !request.name.is_empty() {
         return create_with_id(call, request, creator, id).await;
     }
-    // Several containers that are created at the same time can get the same name, which only one of them
-    // keeps. The others get another name. They need another id for it, because the cluster has stored the
-    // outcome of the first. A repetition of the request finds its container in the same way.
+    // Concurrent requests can generate the same name, and all but one then fail with `Aborted`. Such a
+    // request is retried with the next request id, because the cluster has stored the failure under the
+    // previous id. The ids are consecutive, so a client that repeats its request finds its container again.
     let mut attempt = 0;
     loop {
         let id = RequestId(id.0.wrapping_add(attempt));
@@ -83,7 +83,8 @@ async fn create_with_id(
     id: RequestId,
 ) -> Result<CreateContainerResponse, Status> {
     let state = call.published.state();
-    // The name of a retry would be in use, by the container that the first attempt has created.
+    // Answer a repeated request first. It would otherwise conflict with the container that it has created
+    // itself.
     if let Some(outcome) = state.request_outcome(id) {
         let reply = outcome.clone().map_err(WriteError::from)?;
         return create_response(call, &state, reply);
@@ -178,9 +179,12 @@ fn find_required_node(
     state: &State,
     request: &CreateContainerRequest,
 ) -> Result<Option<NodeId>, Status> {
-    let named = (!request.node.is_empty()).then(|| find_node(core, &request.node)).transpose()?;
-    // The node, and what requires it.
-    let mut required = named.map(|node| (node, request.node.clone()));
+    // The node, and the name of the node or container that requires it.
+    let mut required = if request.node.is_empty() {
+        None
+    } else {
+        Some((find_node(core, &request.node)?, request.node.clone()))
+    };
     for other in &request.beside {
         let missing = || missing_error("container", other);
         let service = state.service_named(&parse_service_name(other)?).ok_or_else(missing)?;
@@ -221,7 +225,8 @@ pub(super) async fn rename(call: &Call, request: RenameContainerRequest) -> Resu
     check_container_name(&request.name)?;
     match look_up(call, &request.request_id, |state| find_service(state, &request.service))? {
         Lookup::Found(service) => {
-            // What users of a node have created keeps the node in its name.
+            // The stored name of a container from a node's own Docker socket includes that node. Keep this
+            // part.
             let state = call.published.state();
             let node = state.service(service).and_then(|known| creating_node(&known.name.service));
             let name = node.map(|node| stored_name(&request.name, node)).unwrap_or(request.name);

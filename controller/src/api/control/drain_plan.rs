@@ -45,6 +45,7 @@ fn convert_task(state: &State, planned: DrainedTask) -> v1::DrainedTask {
     }
 }
 
+/// Presents a sleeping service, which is scaled to zero and has no task, as the task of its first slot.
 fn convert_sleeper(state: &State, Sleeper { service, fate, .. }: Sleeper) -> v1::DrainedTask {
     v1::DrainedTask {
         name: format!("{service}.1"),

@@ -1,9 +1,10 @@
-//! Interaction of clients with tasks and nodes: the leader requests a stream from the agent, and relays
-//! frames between the client and the agent.
+//! Handles interactions: streams between a client and a task or node, such as `exec`, `attach`, `cp` or a
+//! build. The leader finds the target, authorizes the client, requests a stream from the agent, and then
+//! relays frames between the client and the agent.
 //!
 //! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
-//! * `decision`, `images`: whether the client may do it
-//! * `waking`: keeps a service that can sleep awake
+//! * `decision`, `images`: authorization
+//! * `waking`: wakes a service that is scaled to zero, and keeps it awake
 //! * `relay`: passes frames between client and agent
 //! * `run`: creates a run, which is the service with the task of `wharf run`
 //! * `abandoned`: removes a run whose client is gone
@@ -63,11 +64,14 @@ pub(super) async fn start_interaction(
     if let Some(interaction::What::Run(run)) = interaction.what {
         return run::run(&call, caller, run, inbound).await;
     }
-    let visibility = decision::check_visibility(&core.published.state(), call.rights(), &interaction);
-    visibility.map_err(|status| match describe_interaction(&core.published.state(), None, &interaction) {
-        Some(entry) => call.record_failure(entry, status),
-        None => status,
-    })?;
+    if let Err(refusal) = decision::check_visibility(&core.published.state(), call.rights(), &interaction) {
+        return Err(match describe_interaction(&core.published.state(), None, &interaction) {
+            Some(audit_entry) => call.record_failure(audit_entry, refusal),
+            None => refusal,
+        });
+    }
+
+    // Wait for the container. The lease keeps its service awake until the relay ends.
     let lease = match core.extension::<Dispatcher>().current_sessions() {
         Some(sessions) => waking::keep_awake(&call, &sessions, &interaction).await,
         None => None,
@@ -75,6 +79,8 @@ pub(super) async fn start_interaction(
     if interaction.what.as_ref().is_some_and(target::waits_for_start) {
         target::wait_for_start(core, &interaction.target).await;
     }
+
+    // Choose the target and authorize the client.
     let sessions = require_sessions(core)?;
     let state = core.published.state();
     let target = choose_target(&state, &interaction)?;
@@ -86,14 +92,19 @@ pub(super) async fn start_interaction(
     if interaction.what.as_ref().is_some_and(target::starts_container) {
         target::check_start(&state, &target)?;
     }
+    // Open the stream to the agent.
     let task = target.task.map(|task| task.to_string()).unwrap_or_default();
-    let task_name = target.task.and_then(|id| state.task(id)).map(|task| state.task_name(task));
     // The task of an attached client continues when the connection ends.
-    let is_attachment = matches!(interaction.what, Some(interaction::What::Attach(_)));
-    let attachment = task_name.filter(|_| is_attachment).map(|task| Attachment { task, starts_task: false });
+    let attachment = match (&interaction.what, target.task.and_then(|id| state.task(id))) {
+        (Some(interaction::What::Attach(_)), Some(task)) => {
+            Some(Attachment { task: state.task_name(task), starts_task: false })
+        }
+        _ => None,
+    };
     let owner = name_owner(&caller, &call.actor).unwrap_or_default();
     let stream_request = images::create_request(&state, call.rights(), task, owner, interaction);
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
+    // Relay the frames, restricted to what the client may do and see.
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
     let lacks = |action| {
         target
@@ -114,8 +125,9 @@ pub(super) async fn start_interaction(
     let rights_check = RightsCheck::new(core.clone(), caller, call.rights().clone());
     Ok(Box::pin(ReceiverStream::new(frames).map(move |frame| {
         let frame = frame?;
-        // The node kills the commands of a client that has lost access, maybe before the gate's next check.
-        // An exit code would not tell the client why.
+        // The node kills the commands of a client that has lost access, maybe before this controller has
+        // noticed the loss. Check again now, because an exit code would not tell the client why its command
+        // has ended.
         if matches!(frame.frame, Some(server_frame::Frame::Ended(_))) {
             rights_check.check()?;
         }

@@ -72,14 +72,17 @@ async fn find_logs(
     match ServiceOrTask::find(state, &request.target) {
         Ok(target) => {
             target.check(state, call.rights(), Action::Logs)?;
-            // An id names only this one task. All tasks of a sleeping service are removed.
+            // `all` adds removed tasks to a name (which contains `/`), but not to an id, which means a single
+            // task. A service that is scaled to zero (asleep) has only removed tasks.
             let adds_removed = (request.all && request.target.contains('/')) || target.is_asleep(state);
             Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
         }
         Err(missing) if request.finds_removed => {
             let found = find_removed().await?;
+            if !found.logs.is_empty() {
+                return Ok((None, found));
+            }
             match removed::describe_gap(&found) {
-                _ if !found.logs.is_empty() => Ok((None, found)),
                 Some(gap) => {
                     let message = format!("{}; {gap}", missing.message());
                     Err(Status::with_metadata(missing.code(), message, missing.metadata().clone()))
@@ -100,6 +103,8 @@ struct Reader {
 }
 
 impl Reader {
+    /// Sends the logs of the removed tasks and of `target`, which is `None` if only removed tasks match the
+    /// request.
     async fn run(&self, target: Option<ServiceOrTask>, changes: Changes, client: &Client) {
         // If sending fails, the client has disconnected, and `send_logs` ends this reader.
         if let Some(gap) = removed::describe_gap(&self.removed) {

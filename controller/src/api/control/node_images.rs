@@ -62,6 +62,7 @@ pub(super) async fn send_to_nodes(
     let mut nodes = select_nodes(core, &request.nodes)?;
     if let Some(What::Resolve(image)) = &request.what {
         if request.nodes.is_empty() {
+            // The leader first asks the registry itself. If that gives no digest, a node resolves the tag.
             let named_by = if call.rights().is_admin() { NamedBy::Admin } else { NamedBy::User };
             if let Some(digest) =
                 sessions.extension::<LeaderRegistries>().resolve(core, &image.name, named_by).await
@@ -79,33 +80,44 @@ pub(super) async fn send_to_nodes(
     }
     let (client, replies) = mpsc::channel(QUEUE_CAPACITY);
     for (node, name) in nodes {
-        let sessions = sessions.clone();
-        let client = client.clone();
         // Only the controller needs the list of nodes.
         let request = NodeImagesRequest { nodes: Vec::new(), ..request.clone() };
-        let mut leadership = core.leadership.clone();
-        let stopping = core.stopping.clone();
-        tokio::spawn(async move {
-            let error = tokio::select! {
-                result = relay_replies(&sessions, node, &name, request, &client) => result.err().map(|error| error.to_string()),
-                () = client.closed() => return,
-                _ = leadership.wait_for(|current| !current.leading) => Some("the leader has changed; try again".to_owned()),
-                () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
-            };
-            if let Some(error) = error {
-                // Only an agent can report that a registry does not have the image, so `missing` and `denied`
-                // stay false.
-                let reply = NodeImagesReply {
-                    node: name,
-                    reply: Some(Reply::Error(error)),
-                    ..NodeImagesReply::default()
-                };
-                // Fails only if the client has disconnected.
-                let _ = client.send(Ok(reply)).await;
-            }
-        });
+        spawn_relay(core, sessions.clone(), node, name, request, client.clone());
     }
     Ok(Box::pin(ReceiverStream::new(replies)))
+}
+
+/// Relays the replies of one node in the background. A failure becomes an error reply for this node, so that
+/// the replies of the other nodes continue.
+fn spawn_relay(
+    core: &Core,
+    sessions: Arc<Sessions>,
+    node: NodeId,
+    name: String,
+    request: NodeImagesRequest,
+    client: Client,
+) {
+    let mut leadership = core.leadership.clone();
+    let stopping = core.stopping.clone();
+    tokio::spawn(async move {
+        let error = tokio::select! {
+            result = relay_replies(&sessions, node, &name, request, &client) => result.err().map(|error| error.to_string()),
+            () = client.closed() => return,
+            _ = leadership.wait_for(|current| !current.leading) => Some("the leader has changed; try again".to_owned()),
+            () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
+        };
+        if let Some(error) = error {
+            // Only an agent can report that a registry does not have the image, so `missing` and `denied`
+            // stay false.
+            let reply = NodeImagesReply {
+                node: name,
+                reply: Some(Reply::Error(error)),
+                ..NodeImagesReply::default()
+            };
+            // Fails only if the client has disconnected.
+            let _ = client.send(Ok(reply)).await;
+        }
+    });
 }
 
 /// Returns the named nodes, or all ready ones if `names` is empty.

@@ -38,6 +38,7 @@ pub(super) async fn plan_stack(
     // The stored state has image names with a registry, and encoded secrets and configs. Only the same form
     // of the specification can be compared with it.
     state.qualify_images(&mut spec);
+    // Applying keeps automatic image updates and scaled replica counts, so the preview has to keep them, too.
     let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
     wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
     call.vault.encode_stack_contents(&state, &mut spec)?;
@@ -105,7 +106,7 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     notes
 }
 
-/// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only
+/// Returns notes that name the tasks which each service preempts. Tasks that the caller may not see are only
 /// counted.
 fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
     const MAX_NAMED_TASKS: usize = 20;
@@ -155,21 +156,13 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
                 service: change.service.to_string(),
                 action: describe_action(change.action).to_owned(),
                 differences: change.fields.iter().map(ToString::to_string).collect(),
-                tasks: match change.action {
-                    Action::Remove => count_wanted_tasks(state, &change.service),
-                    Action::Scale => {
-                        let desired = count_desired_tasks(spec, &change.service).unwrap_or(0);
-                        desired.abs_diff(count_wanted_tasks(state, &change.service))
-                    }
-                    Action::Create => {
-                        // A global service gets one task on each node that can run it.
-                        count_desired_tasks(spec, &change.service)
-                            .unwrap_or_else(|| count_placed(&change.service))
-                    }
-                    // Counts only tasks with a placement: the others are unchanged, or no node can run them.
-                    Action::Update => count_placed(&change.service),
-                    Action::Configure | Action::Unchanged => 0,
-                },
+                tasks: count_affected_tasks(
+                    state,
+                    spec,
+                    &change.service,
+                    change.action,
+                    count_placed(&change.service),
+                ),
             })
             .collect(),
         placements: planned.placements.iter().map(convert_placement).collect(),
@@ -201,6 +194,29 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
                 action: describe_action(change.action).to_owned(),
             })
             .collect(),
+    }
+}
+
+/// Returns how many tasks an action on a service creates, replaces or removes. `placed` is the number of the
+/// service's new tasks for which the preview has found a node.
+fn count_affected_tasks(
+    state: &State,
+    spec: &StackSpec,
+    service: &ServiceName,
+    action: Action,
+    placed: u32,
+) -> u32 {
+    match action {
+        Action::Remove => count_wanted_tasks(state, service),
+        Action::Scale => {
+            let desired = count_desired_tasks(spec, service).unwrap_or(0);
+            desired.abs_diff(count_wanted_tasks(state, service))
+        }
+        // A global service gets one task on each node that can run it.
+        Action::Create => count_desired_tasks(spec, service).unwrap_or(placed),
+        // Tasks without a placement are unchanged, or no node can run them.
+        Action::Update => placed,
+        Action::Configure | Action::Unchanged => 0,
     }
 }
 

@@ -67,7 +67,9 @@ fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredSt
         )));
     }
     let service = state.service(task.service);
-    service.map_or(Ok(()), |service| check_not_a_container(service))?;
+    if let Some(service) = service {
+        check_not_a_container(service)?;
+    }
     if service.is_some_and(|service| service.is_run()) {
         return Err(Status::failed_precondition(format!(
             "{name} was started by `wharf run` and cannot be restarted: delete it with its files (wharf rm service {}) and run it again",
@@ -79,7 +81,8 @@ fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredSt
             "task {name} was not restarted, because there is no node for its replacement ({reason})"
         ))
     })?;
-    // The record of a last attempt is what keeps its slot empty.
+    // The orchestrator leaves a slot empty while it holds the record of an interrupted task, or of a job's
+    // last attempt. Such a record must be removed, and not only stopped, so that the slot gets a new task.
     let is_job = state.service(task.service).is_some_and(|service| service.spec.mode.is_job());
     let must_be_removed = is_interrupted || (is_job && state.is_last_attempt(task));
     Ok((id, if must_be_removed { DesiredState::Remove } else { DesiredState::Shutdown }))

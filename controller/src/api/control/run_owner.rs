@@ -1,4 +1,7 @@
-//! Gives a new container of `wharf run` or `docker run` to a stack of its creator.
+//! Decides which stack owns a new container of `wharf run` or `docker run`.
+//!
+//! All these containers are stored in the stack `run`, but roles are granted per stack. So a container of a
+//! non-admin user carries a label that names one of the user's stacks, and access checks use that stack.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +15,9 @@ use wharf_cluster::{
     model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec},
 };
 
-/// Labels a run with its stack, records its rights through Docker's socket, and checks it. Also creates its
-/// missing volumes in this stack, because the volumes that a node creates belong to nobody.
+/// Records the permissions that the container has through a mounted Docker socket. For a non-admin user, also
+/// labels the container with its owning stack, checks that the user may create it, and creates its missing
+/// volumes in that stack, because a volume that a node creates on demand would belong to no stack.
 pub(super) async fn assign_owner(
     call: &Call,
     request: RequestId,
@@ -26,7 +30,7 @@ pub(super) async fn assign_owner(
         return Ok(());
     }
     if find_labelled_stack(&spec.labels).is_none() {
-        // Generated names have an underscore, which says nothing about a stack.
+        // No name is passed: a prefix before `_` could be read as a stack, and generated names contain `_`.
         label_with_stack(call.rights(), "", &mut spec.template.container.labels);
     }
     let command = Command::Run { name: name.to_owned(), spec: spec.clone().into(), node: None };
@@ -39,10 +43,14 @@ pub(super) async fn assign_owner(
     for (name, number) in missing.zip(1_u128..) {
         wharf_proto::convert::check_volume_name(name)?;
         let command = Command::CreateVolume { name: name.to_owned(), spec: volume.clone(), node: None };
-        // The low bits of the id distinguish attempts with generated names.
-        match call.propose(RequestId(request.0 ^ (number << 64)), command).await {
-            Err(status) if status.code() != Code::Aborted => return Err(status),
-            _ => {}
+        // Each volume needs a request id of its own. It differs in the high bits, because the low bits
+        // distinguish the attempts of `containers::create`.
+        let volume_request = RequestId(request.0 ^ (number << 64));
+        // `Aborted` is a conflict, for example because the volume exists by now.
+        if let Err(status) = call.propose(volume_request, command).await
+            && status.code() != Code::Aborted
+        {
+            return Err(status);
         }
     }
     Ok(())

@@ -48,7 +48,9 @@ impl Selection {
     pub(super) fn from_request(core: &Core, request: GetRequest, reader: Reader) -> Result<Self, Status> {
         let (scope, rights) = match reader {
             Reader::Node(scope) => (Some(scope), None),
-            Reader::Client(rights) => (None, Some(rights).filter(|rights| !rights.is_admin())),
+            // Admins see everything, so their objects need no filter by rights.
+            Reader::Client(rights) if rights.is_admin() => (None, None),
+            Reader::Client(rights) => (None, Some(rights)),
         };
         let kind = request.kind();
         let view = find_view(request.kind());

@@ -37,13 +37,15 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     check_local_volumes(&state, &spec.template.container)?;
     // With the registry in the name, a later change of the default registry does not affect the service.
     state.qualify_image(&mut spec.template.container.image);
-    // The stored spec also keeps the settings as a client wrote them, and changing them needs the role
-    // `deploy`.
-    match find_operation(&state, &service, &spec).filter(|_| !call.rights().is_admin()) {
-        Some(operation) => spec = operation,
-        None => {
-            call.prepare_spec(&state, Some(&service), &mut spec, &BTreeMap::new(), SocketUpdate::Partial)?;
-        }
+    // Scaling or restarting needs fewer permissions than `deploy`. But the stored spec also keeps the
+    // settings as a client wrote them, and changing that text needs `deploy`. So if the request is only such
+    // an operation, it is applied to the stored spec.
+    if let Some(operated_spec) = find_operation(&state, &service, &spec)
+        && !call.rights().is_admin()
+    {
+        spec = operated_spec;
+    } else {
+        call.prepare_spec(&state, Some(&service), &mut spec, &BTreeMap::new(), SocketUpdate::Partial)?;
     }
     crate::features::projects::check_service_files(call, &state, &service, &spec)?;
     let command =

@@ -1,9 +1,15 @@
-//! The keys of stacks for files that SOPS has encrypted with age.
+//! Keeps a key per stack for files that SOPS has encrypted with age.
 //!
-//! A key is a secret, so it is sealed, backed up, listed and removed like one. Its name has a slash, which
-//! requests cannot have in the names of secrets: no container gets it, and no other stack can take the name.
-//! It never leaves the controllers. Callers only get the data keys of single files. They may deploy the
-//! stack, so its containers could tell them the values.
+//! In age, an identity is a private key, and a recipient is its public key. SOPS encrypts a file with a
+//! random data key, and stores that data key in the file, encrypted for each recipient. `get_recipient` tells
+//! users which recipient to encrypt for, and `unlock_file` decrypts a file's data key when the stack is
+//! deployed.
+//!
+//! A stack's key is stored as the secret `STACK/sops-key`, so it is encrypted, backed up, listed and removed
+//! like other secrets. Requests cannot use a slash in the name of a secret, so no container can mount the key
+//! and no other stack can take its name. The key never leaves the controllers: callers only get the data keys
+//! of single files. This reveals nothing new, because they may deploy the stack and could read the values
+//! from its containers.
 
 use std::collections::BTreeMap;
 
@@ -38,18 +44,18 @@ pub(super) async fn get_recipient(
             "identities: expected 1 to {MAX_IDENTITIES} lines with AGE-SECRET-KEY-1…, as age-keygen writes them"
         )));
     }
-    let wanted = list_recipients(&imported);
+    let imported_recipients = list_recipients(&imported);
     let state = call.read_latest().await?.state;
     if state.file(FileKind::Secret, &name).is_none() {
-        let command = create_command(call, &state, (&name, &key.stack), imported)?;
+        let command = create_command(call, &state, &name, &key.stack, imported)?;
         let written = write(call, &request.request_id, command).await;
-        // Another request may have been faster.
+        // The failure is ignored if a concurrent request has stored the key first.
         if call.published.state().file(FileKind::Secret, &name).is_none() {
             written?;
         }
     }
     let recipients = list_recipients(&read_identities(call, &call.read_latest().await?.state, &name)?);
-    if !wanted.is_empty() && wanted != recipients {
+    if !imported_recipients.is_empty() && imported_recipients != recipients {
         return Err(Status::already_exists(format!(
             "stack {} has a key already; when no file needs it any more, remove it with: wharf secret rm {name}",
             key.stack
@@ -82,10 +88,13 @@ fn authorize(call: &Call, key: &SopsKey) -> Result<String, Status> {
     if check_file_name(FileKind::Secret, &key.stack).is_err() {
         return Err(Status::invalid_argument(format!("{:.80?} is not a valid name for a stack", key.stack)));
     }
-    // A preview has no role in the main stack, which has the key for previews.
+    // The deployment of a preview (a temporary copy of a stack) has no role in the source stack, which owns
+    // the key for previews. Its role in its own stack is checked instead.
     let preview = call.find_delegation().and_then(|delegation| delegation.preview.as_ref());
-    let preview = preview.filter(|preview| key.previews && *preview.source == *key.stack);
-    let stack = preview.map_or(&key.stack, |preview| &preview.stack);
+    let stack = match preview {
+        Some(preview) if key.previews && *preview.source == *key.stack => &preview.stack,
+        _ => &key.stack,
+    };
     call.rights().check(Action::Deploy, stack).map_err(refuse)?;
     Ok(format!("{}/{}", key.stack, if key.previews { "sops-previews-key" } else { "sops-key" }))
 }
@@ -94,7 +103,8 @@ fn authorize(call: &Call, key: &SopsKey) -> Result<String, Status> {
 fn create_command(
     call: &Call,
     state: &State,
-    (name, stack): (&str, &str),
+    name: &str,
+    stack: &str,
     mut identities: Vec<Identity>,
 ) -> Result<Command, Status> {
     if identities.is_empty() {

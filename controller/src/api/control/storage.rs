@@ -61,7 +61,8 @@ pub(super) async fn label_file(call: &Call, request: LabelFileRequest) -> Result
     let kind = parse_file_kind(&kind)?;
     check_file_labels(&labels)?;
     let state = call.published.state();
-    // The comparison below would let anybody guess a secret.
+    // Authorize first. The comparison of the content below would otherwise let anybody test guesses of a
+    // secret.
     Subject::File(kind, &name).check_change(&state, call.rights()).map_err(refuse)?;
     let labels = add_file_stack(call, &state, Subject::File(kind, &name), &name, labels);
     if let (Some(data), Some(known)) = (&data, state.file(kind, &name)) {
@@ -84,9 +85,12 @@ fn add_file_stack(
     name: &str,
     mut labels: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let known =
-        file.find_owner(state).filter(|stack| *stack != RUN_STACK && find_labelled_stack(&labels).is_none());
-    labels.extend(known.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
+    if let Some(stack) = file.find_owner(state)
+        && stack != RUN_STACK
+        && find_labelled_stack(&labels).is_none()
+    {
+        labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    }
     label_with_stack(call.rights(), name, &mut labels);
     labels
 }

@@ -1,4 +1,7 @@
 //! Sets the cluster's time back to the time of the controllers' clocks.
+//!
+//! The time in the replicated state normally never decreases. If the clocks were once wrong and far ahead,
+//! the cluster's time stays ahead after they are corrected. The "lead" is this difference, in milliseconds.
 
 use std::time::Duration;
 
@@ -20,7 +23,8 @@ const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 pub(super) async fn reset(call: &Call, request: ResetTimeRequest) -> Result<ResetTimeResponse, Status> {
     let state = call.read_latest().await?.state;
     let clocks = read_clocks(call)?;
-    // Clocks that are behind look the same from within the cluster.
+    // From within the cluster, clocks that are behind look the same as a cluster time that is ahead. The
+    // client's clock is an independent reference.
     let difference = clocks.0.abs_diff(request.clock);
     if difference > millis(MAX_CLOCK_DIFFERENCE) {
         return Err(Status::failed_precondition(format!(
@@ -40,8 +44,8 @@ pub(super) async fn reset(call: &Call, request: ResetTimeRequest) -> Result<Rese
     Ok(ResetTimeResponse { lead })
 }
 
-/// The leader's loops remember times, and a single command with the previous time would undo the change. So
-/// they stop first.
+/// Proposes the earlier time. The leader's background loops are paused first: they remember timestamps, and a
+/// single command with the previous time would undo the change.
 async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Status> {
     let _pause = call.extension::<LoopControl>().pause().await;
     // Another request may have come first.
@@ -51,7 +55,7 @@ async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Statu
     }
     call.proposer.start_clock(to);
     let change = async {
-        // Commands that already have their time get into the log meanwhile.
+        // This read gives commands that already carry the previous time a chance to enter the log first.
         call.read_latest().await?;
         write(call, request_id, Command::SetTimeBack { from: to.plus_millis(lead), to }).await
     };

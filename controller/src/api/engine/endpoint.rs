@@ -1,6 +1,9 @@
-//! Serves a connection of Docker's API with the rights of its client. The engine makes no decisions about
-//! access: it calls this controller's gRPC API in the client's name, and its calls pass the gate like those
-//! of `wharf`.
+//! Serves a connection of Docker's API with the permissions of its client.
+//!
+//! An `Engine` (crate `wharf-engine`) translates Docker's requests into calls of this controller's gRPC API.
+//! It makes no decisions about access: it calls in the client's name, and its calls are authorized like those
+//! of `wharf`. But an engine remembers events, exec commands and builds, so each non-admin client gets an
+//! engine of its own, which is dropped when it is idle.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -41,8 +44,13 @@ pub(crate) struct Endpoint {
     users: Mutex<HashMap<ClientKey, UserEngine>>,
 }
 
-/// Account, container and rights of a client.
-type ClientKey = (Option<Arc<str>>, Option<TaskId>, Rights);
+/// What distinguishes clients that must not share an engine.
+#[derive(PartialEq, Eq, Hash)]
+struct ClientKey {
+    account: Option<Arc<str>>,
+    container: Option<TaskId>,
+    rights: Rights,
+}
 
 struct UserEngine {
     /// Each open connection holds a reference.
@@ -84,19 +92,17 @@ impl Endpoint {
         caller: Caller,
         stream: S,
     ) {
-        let identified = identify_client(&self.core, &caller).await;
-        let actor = match identified.map_err(|status| {
+        let identified = identify_client(&self.core, &caller).await.map_err(|status| {
             crate::access::audit::record_refused_call(&self.core, &caller, None, "Docker", status)
-        }) {
+        });
+        let is_admin_or_user =
+            caller.identity().is_some_and(|identity| matches!(identity.role, Role::Admin | Role::User));
+        let actor = match identified {
             Ok(actor) => actor,
             Err(status) if status.code() == Code::Unavailable => {
                 return refuse_connection(stream, StatusCode::SERVICE_UNAVAILABLE, status.message()).await;
             }
-            Err(_)
-                if caller
-                    .identity()
-                    .is_none_or(|identity| !matches!(identity.role, Role::Admin | Role::User)) =>
-            {
+            Err(_) if !is_admin_or_user => {
                 let message = "this endpoint needs the certificate of an admin or a user of the cluster; to create a context of docker \
                                with it, run: wharf context docker";
                 return refuse_connection(stream, StatusCode::FORBIDDEN, message).await;
@@ -116,7 +122,11 @@ impl Endpoint {
         }
         let mut users = self.users.lock();
         let used = Instant::now();
-        let key = (actor.account.clone(), caller.container(), actor.rights.clone());
+        let key = ClientKey {
+            account: actor.account.clone(),
+            container: caller.container(),
+            rights: actor.rights.clone(),
+        };
         let entry = users.entry(key).or_insert_with(|| UserEngine {
             engine: create_engine(&self.channel, caller),
             caller: caller.clone(),
@@ -126,15 +136,16 @@ impl Endpoint {
         entry.engine.clone()
     }
 
-    /// Drops the engines of clients that are gone or have lost rights, for ever. Each engine watches the
-    /// cluster.
+    /// Periodically drops the engines of clients that are idle or have lost permissions, because each engine
+    /// keeps a watch on the cluster open. Never returns.
     pub(super) async fn forget_idle_clients(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut users = self.users.lock();
-            // An older state could lack the account of a client that has just been added.
+            // Read the state after taking the lock. An older state could lack the account of a newly added
+            // client.
             let state = self.core.published.state();
-            users.retain(|(_, _, rights), user| {
+            users.retain(|ClientKey { rights, .. }, user| {
                 if Arc::strong_count(&user.engine) > 1 {
                     user.used = Instant::now();
                 }

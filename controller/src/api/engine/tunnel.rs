@@ -40,18 +40,20 @@ impl EngineApi for EngineService {
     ) -> Result<Response<Self::TunnelStream>, Status> {
         let agent = Caller::from_extensions(&request)?;
         let node = agent.identity().and_then(|identity| identity.id.parse::<NodeId>().ok());
-        let named =
+        let named_task =
             request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default().to_owned());
         let state = self.core.read_latest().await?.state;
         let endpoint = self.endpoint.clone();
-        let found = find_container(&state, node, named.as_deref()).map(|(task, rights)| match named {
-            Some(_) => Caller::from_container(
+        let found = match find_container(&state, node, named_task.as_deref()) {
+            Ok((task, rights)) if named_task.is_some() => Ok(Caller::from_container(
                 endpoint.choose_container_identity(&rights),
                 task,
                 agent.remote_address(),
-            ),
-            None => endpoint.local_admin(),
-        });
+            )),
+            // An older agent names no task. `find_container` accepts that only if all candidates are admins.
+            Ok(_) => Ok(endpoint.local_admin()),
+            Err(message) => Err(message),
+        };
         let (server, responses) = open_tunnel(request.into_inner());
         tokio::spawn(async move {
             match found {
@@ -61,43 +63,47 @@ impl EngineApi for EngineService {
                 Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
             }
         });
-        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, named));
+        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, named_task));
         Ok(Response::new(Box::pin(responses)))
     }
 }
 
 /// Waits until the container is no longer on the node, because it was moved or the node was removed from the
 /// cluster.
-async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named: Option<String>) {
+async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named_task: Option<String>) {
     // Refused connections end by themselves, after the client has received the reason.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         checks.tick().await;
-        if find_container(&core.published.state(), node, named.as_deref()).is_err() {
+        if find_container(&core.published.state(), node, named_task.as_deref()).is_err() {
             return;
         }
     }
 }
 
-/// Returns the container of a connection and its rights, or the reason for a refusal. `named` is the id that
-/// the agent has sent.
+/// Returns the container of a connection and its rights, or the reason for a refusal. `named_task` is the id
+/// that the agent has sent.
 fn find_container(
     state: &State,
     node: Option<NodeId>,
-    named: Option<&str>,
+    named_task: Option<&str>,
 ) -> Result<(TaskId, Rights), &'static str> {
     let tasks = node.and_then(|node| state.find_load(node)).into_iter().flat_map(|load| load.tasks.iter());
-    let mut containers =
-        tasks.filter(|id| named.is_none_or(|named| named.parse() == Ok(**id))).filter_map(|id| {
-            let task = state.task(*id)?;
-            Some((*id, find_socket_rights(state, &state.template_of(task)?.container)?))
-        });
-    let first = containers
+    let candidates = tasks.filter(|id| named_task.is_none_or(|named_task| named_task.parse() == Ok(**id)));
+    let mut containers_with_socket = candidates.filter_map(|id| {
+        let task = state.task(*id)?;
+        Some((*id, find_socket_rights(state, &state.template_of(task)?.container)?))
+    });
+    let (task, rights) = containers_with_socket
         .next()
         .ok_or("no container on this node has mounted the socket of the cluster's endpoint")?;
-    // Older agents do not name the container.
-    if named.is_none() && !(first.1.is_admin() && containers.all(|(_, rights)| rights.is_admin())) {
-        return Err("the agent of this node is too old for containers with limited rights: upgrade it");
+    // Older agents do not name the container. Any container with the socket may then be the caller, so all of
+    // them must have the rights of an admin.
+    if named_task.is_none() {
+        let are_all_admins = rights.is_admin() && containers_with_socket.all(|(_, rights)| rights.is_admin());
+        if !are_all_admins {
+            return Err("the agent of this node is too old for containers with limited rights: upgrade it");
+        }
     }
-    Ok(first)
+    Ok((task, rights))
 }

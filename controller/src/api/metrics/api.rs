@@ -26,7 +26,8 @@ use wharf_proto::v1::{
 /// Longest wait for the agents, and for another controller. Prometheus gives up after 10 s.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which scrapes share the counters of the agents, so that readers cannot keep these busy.
+/// Time for which scrapes share the counters of the agents, so that frequent scrapes cannot overload the
+/// agents.
 const USAGE_LIFETIME: Duration = Duration::from_secs(1);
 /// Number of agents that are asked at the same time.
 const PARALLEL_REQUESTS: usize = 256;
@@ -94,8 +95,8 @@ impl Collector {
     /// Returns `None` unless this controller leads.
     async fn ask_agents(&self) -> Option<ClusterUsage> {
         let sessions = self.core.extension::<Dispatcher>().current_sessions()?;
-        let mut last = self.usage.lock().await;
-        if let Some((_, usage)) = last.as_ref().filter(|(at, _)| at.elapsed() < USAGE_LIFETIME) {
+        let mut cached = self.usage.lock().await;
+        if let Some((_, usage)) = cached.as_ref().filter(|(at, _)| at.elapsed() < USAGE_LIFETIME) {
             return Some(usage.clone());
         }
         let state = self.core.published.state();
@@ -105,9 +106,10 @@ impl Collector {
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
         let answers = stream::iter(nodes).map(|node| timeout_at(deadline, ask_agent(&sessions, node)));
         let answers: Vec<_> = answers.buffer_unordered(PARALLEL_REQUESTS).collect().await;
-        let usage =
-            ClusterUsage { nodes: answers.into_iter().flatten().flatten().collect(), sessions: count };
-        *last = Some((Instant::now(), usage.clone()));
+        // Agents that have timed out or failed are left out.
+        let nodes = answers.into_iter().filter_map(|answer| answer.unwrap_or(None)).collect();
+        let usage = ClusterUsage { nodes, sessions: count };
+        *cached = Some((Instant::now(), usage.clone()));
         Some(usage)
     }
 }

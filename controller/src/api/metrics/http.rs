@@ -34,7 +34,7 @@ use wharf_cluster::{
     access::{Action, Rights},
     state::State,
 };
-use wharf_identity::{Peer, Protocols, Role, Throttle, TlsError, server_config, tls_incoming_of_member};
+use wharf_identity::{Protocols, Role, Throttle, TlsError, server_config, tls_incoming_of_member};
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::ClusterUsage;
 
@@ -100,6 +100,7 @@ pub(crate) async fn serve(
     Ok(())
 }
 
+/// Authenticates a reader, and answers its request for `/metrics` or `/targets`.
 async fn answer(
     collector: &Collector,
     logins: &Throttle,
@@ -109,7 +110,8 @@ async fn answer(
     let core = &collector.core;
     let (request, _) = request.into_parts();
     let path = request.uri.path();
-    // A token that this controller does not know may be a new one. Asking the leader about it needs a permit.
+    // A token that this controller does not know may be new, so the check is repeated with the latest state.
+    // That costs a request to the leader, so such attempts are throttled per IP address.
     let permit = match find_rights(&core.published.state(), caller, &request.headers) {
         Ok(_) => None,
         Err(_) => Some(logins.acquire(caller.remote_address().ip()).await),
@@ -122,32 +124,47 @@ async fn answer(
             return refuse_reader(&audit::record_refused_call(core, caller, None, "Metrics", status));
         }
     };
-    caller.peer().into_iter().for_each(Peer::mark_authenticated);
+    if let Some(peer) = caller.peer() {
+        peer.mark_authenticated();
+    }
     if let Some(permit) = permit {
         permit.mark_successful();
     }
     if path == "/metrics" {
-        let (mut page, usage, problems) = tokio::join!(
-            collector.collect_controllers(),
-            collector.collect_usage(),
-            crate::features::problems::collect_problems(
-                core,
-                wharf_proto::v1::ListProblemsRequest::default()
-            )
-        );
-        let write = move || {
-            // Without a leader, `wharf_cluster_up` tells why the series are missing.
-            if let Some(list) = problems.ok().filter(|_| latest.is_some()) {
-                super::problems::add_problems(&mut page, &list.problems, &rights);
-            }
-            add_cluster(&mut page, latest.as_deref(), &rights, usage);
-            page.into_text()
-        };
-        return match tokio::task::spawn_blocking(write).await {
-            Ok(text) => create_response(StatusCode::OK, wharf_metrics::CONTENT_TYPE, text),
-            Err(error) => create_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT_TYPE, format!("{error}\n")),
-        };
+        answer_metrics(collector, latest, rights).await
+    } else {
+        answer_targets(latest.as_deref(), &rights, request.uri.query().unwrap_or_default())
     }
+}
+
+/// Answers `/metrics`. `latest` is `None` if no leader has confirmed the state in time.
+async fn answer_metrics(collector: &Collector, latest: Option<Arc<State>>, rights: Rights) -> Response<Body> {
+    let (mut page, usage, problems) = tokio::join!(
+        collector.collect_controllers(),
+        collector.collect_usage(),
+        crate::features::problems::collect_problems(
+            &collector.core,
+            wharf_proto::v1::ListProblemsRequest::default()
+        )
+    );
+    let write = move || {
+        // Without a leader, `wharf_cluster_up` tells why the series are missing.
+        if let Ok(list) = problems
+            && latest.is_some()
+        {
+            super::problems::add_problems(&mut page, &list.problems, &rights);
+        }
+        add_cluster(&mut page, latest.as_deref(), &rights, usage);
+        page.into_text()
+    };
+    match tokio::task::spawn_blocking(write).await {
+        Ok(text) => create_response(StatusCode::OK, wharf_metrics::CONTENT_TYPE, text),
+        Err(error) => create_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT_TYPE, format!("{error}\n")),
+    }
+}
+
+/// Answers `/targets`. The parameters `network=NAME` in `query` name the networks of the scraper.
+fn answer_targets(latest: Option<&State>, rights: &Rights, query: &str) -> Response<Body> {
     // Prometheus keeps its last list after an error.
     let Some(state) = latest else {
         return create_response(
@@ -156,9 +173,9 @@ async fn answer(
             "no leader answers; try again\n".to_owned(),
         );
     };
-    let parameters = request.uri.query().unwrap_or_default().split('&');
+    let parameters = query.split('&');
     let networks: Vec<&str> = parameters.filter_map(|parameter| parameter.strip_prefix("network=")).collect();
-    create_response(StatusCode::OK, "application/json", list_targets(&state, &rights, &networks).to_string())
+    create_response(StatusCode::OK, "application/json", list_targets(state, rights, &networks).to_string())
 }
 
 /// Adds all series except the series of the controllers. `state` is `None` if it may be outdated.
@@ -200,10 +217,8 @@ fn find_rights(state: &State, caller: &Caller, headers: &HeaderMap) -> Result<Ri
             ));
         }
         None => {
-            caller
-                .require(&[Role::Admin, Role::User])
-                .and_then(|()| find_actor(state, caller, clock::now()))?
-                .rights
+            caller.require(&[Role::Admin, Role::User])?;
+            find_actor(state, caller, clock::now())?.rights
         }
     };
     rights.check_anywhere(Action::Read).map_err(refuse)?;

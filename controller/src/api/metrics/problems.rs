@@ -1,4 +1,5 @@
-//! Series of the list of problems.
+//! Metric `wharf_problems`: the number of problems that `wharf status` lists, by severity, kind, stack and
+//! state.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +8,45 @@ use wharf_metrics::{Labels, Page};
 use wharf_problems::{Severity, may_read};
 use wharf_proto::v1::Problem;
 
+/// Label values of one series.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Series<'a> {
+    severity: &'a str,
+    kind: &'a str,
+    stack: &'a str,
+    state: &'a str,
+}
+
+/// Returns the value of the label `state`.
+fn name_state(problem: &Problem) -> &'static str {
+    if problem.silenced_until > 0 {
+        "silenced"
+    } else if !problem.planned.is_empty() {
+        "planned"
+    } else if !problem.cause.is_empty() {
+        "consequence"
+    } else {
+        "active"
+    }
+}
+
 /// Adds the numbers of the problems that a reader may see. Each severity always has a series, so that sums
 /// are 0 and not absent.
 pub(super) fn add_problems(page: &mut Page, problems: &[Problem], rights: &Rights) {
-    let mut counts = BTreeMap::from(
-        [Severity::Critical, Severity::Warning].map(|severity| ([severity.name(), "", "", "active"], 0_u64)),
-    );
-    for problem in problems.iter().filter(|problem| may_read(rights, problem)) {
-        let states = [
-            (problem.silenced_until > 0, "silenced"),
-            (!problem.planned.is_empty(), "planned"),
-            (!problem.cause.is_empty(), "consequence"),
-        ];
-        let state = states.into_iter().find(|(applies, _)| *applies).map_or("active", |(_, state)| state);
-        *counts.entry([&*problem.severity, &*problem.kind, &*problem.stack, state]).or_default() += 1;
+    let mut counts: BTreeMap<Series<'_>, u64> = BTreeMap::new();
+    for severity in [Severity::Critical, Severity::Warning] {
+        counts.insert(Series { severity: severity.name(), kind: "", stack: "", state: "active" }, 0);
     }
-    for ([severity, kind, stack, state], count) in counts {
+    for problem in problems.iter().filter(|problem| may_read(rights, problem)) {
+        let series = Series {
+            severity: &problem.severity,
+            kind: &problem.kind,
+            stack: &problem.stack,
+            state: name_state(problem),
+        };
+        *counts.entry(series).or_default() += 1;
+    }
+    for (Series { severity, kind, stack, state }, count) in counts {
         let labels = Labels::default().with("severity", severity).with("kind", kind).with("stack", stack);
         page.add(
             "wharf_problems",

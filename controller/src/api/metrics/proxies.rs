@@ -17,11 +17,23 @@ use wharf_routes::control::{Counters, DURATION_BUCKETS, RequestCounts, RequestKi
 
 use crate::access::views::listings::describe_routes;
 
+/// Label values of the series that sums up a group of requests.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RequestSeries<'a> {
+    /// Traefik's kind of object: `entrypoint`, `router` or `service`. Each request counts for one of each
+    /// kind.
+    kind: &'static str,
+    /// Name of that object.
+    name: String,
+    code: u16,
+    method: &'a str,
+    protocol: &'a str,
+}
+
 /// Adds the series of a node's proxy. `counters` is what its agent has sent.
 pub(super) fn add_proxy(page: &mut Page, node: &Labels, rights: &Rights, counters: &[u8]) {
     let Ok(counters) = serde_json::from_slice::<Counters>(counters) else { return };
-    // Sums by the kind of object, its name, and the labels of the requests.
-    let mut sums: BTreeMap<(&str, String, u16, &str, &str), RequestCounts> = BTreeMap::new();
+    let mut sums: BTreeMap<RequestSeries<'_>, RequestCounts> = BTreeMap::new();
     for route in
         counters.routes.iter().filter(|route| rights.is_admin() || rights.allows(Action::Read, &route.stack))
     {
@@ -32,12 +44,15 @@ pub(super) fn add_proxy(page: &mut Page, node: &Labels, rights: &Rights, counter
                 ("router", name_object(&route.route)),
                 ("service", name_object(&route.backend)),
             ];
-            for (kind, name) in objects.into_iter().filter_map(|(kind, name)| Some((kind, name?))) {
-                sums.entry((kind, name, *code, method, protocol)).or_default().add(counts);
+            for (kind, name) in objects {
+                let Some(name) = name else { continue };
+                sums.entry(RequestSeries { kind, name, code: *code, method, protocol })
+                    .or_default()
+                    .add(counts);
             }
         }
     }
-    for ((kind, name, code, method, protocol), counts) in sums {
+    for (RequestSeries { kind, name, code, method, protocol }, counts) in sums {
         let labels = node
             .with(kind, &name)
             .with("code", &code.to_string())
@@ -96,25 +111,26 @@ pub(super) fn add_routes(page: &mut Page, state: &State, rights: &Rights, now: T
     }
 }
 
-/// Adds the series of the certificates for host names. They name hosts of all stacks.
+/// Adds the series of the certificates for host names. They name hosts of all stacks, so the reader needs a
+/// role in all stacks.
 pub(super) fn add_certificates(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
-    let wanted = LazyCell::new(|| list_wanted(state, &Routing::derive(state), now));
+    let used_certificates = LazyCell::new(|| list_wanted(state, &Routing::derive(state), now));
     let certificates = state
         .site_certificates()
-        .filter(|known| known.issuer != Issuer::Cluster && rights.allows(Action::Read, "*"));
-    for known in certificates {
-        let labels = Labels::default().with("cn", &known.name);
-        if known.issuer == Issuer::Acme {
+        .filter(|certificate| certificate.issuer != Issuer::Cluster && rights.allows(Action::Read, "*"));
+    for certificate in certificates {
+        let labels = Labels::default().with("cn", &certificate.name);
+        if certificate.issuer == Issuer::Acme {
             page.add(
                 "wharf_site_certificate_failures",
                 "Failed requests for a certificate since the last success.",
                 &labels,
-                known.failures,
+                certificate.failures,
             );
         }
-        if let Some(issued) = &known.issued {
-            let is_urgent =
-                expires_soon(known, now) && wanted.contains_key(&(known.issuer, known.name.to_string()));
+        if let Some(issued) = &certificate.issued {
+            let is_urgent = expires_soon(certificate, now)
+                && used_certificates.contains_key(&(certificate.issuer, certificate.name.to_string()));
             page.add(
                 "wharf_site_certificate_expires_soon",
                 "1 if a used certificate ends within 21 days, and is not renewed without a person.",

@@ -63,7 +63,9 @@ fn add_waiting_tasks(page: &mut Page, labels: &Labels, state: &State, service: &
     page.add("wharf_service_waiting_tasks", "Tasks that do not run yet.", labels, waiting.len());
     page.add("wharf_service_waiting_seconds", "Age of the oldest of them.", labels, to_seconds(age, 1e3));
     let unplaced = waiting.iter().filter(|task| task.node.is_none()).count();
-    if let Some((_, reason)) = service.unplaced.get_max().filter(|_| unplaced > 0) {
+    if let Some((_, reason)) = service.unplaced.get_max()
+        && unplaced > 0
+    {
         let labels = labels.with("reason", reason);
         page.add(
             "wharf_service_unplaced_tasks",

@@ -25,8 +25,9 @@ fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Tas
         |name: &str| container.labels.get(name).or(service.spec.labels.get(name)).map(String::as_str);
     let port = read_label("prometheus.io/port")?.parse().ok()?;
     let stack = find_service_owner(&service.name, &service.spec);
-    (read_label("prometheus.io/scrape") != Some("false") && rights.allows(Action::Read, stack))
-        .then_some(())?;
+    if read_label("prometheus.io/scrape") == Some("false") || !rights.allows(Action::Read, stack) {
+        return None;
+    }
     let labels = json!({
         "job": service.name.to_string(),
         "instance": state.task_name(task),
@@ -36,7 +37,7 @@ fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Tas
         "__metrics_path__": read_label("prometheus.io/path").unwrap_or("/metrics"),
         "__scheme__": if read_label("prometheus.io/scheme") == Some("https") { "https" } else { "http" },
     });
-    Some(json!({ "targets": [find_address(state, networks, (task, container), port)?], "labels": labels }))
+    Some(json!({ "targets": [find_address(state, networks, task, container, port)?], "labels": labels }))
 }
 
 /// Returns the address at which the scraper reaches a port of a task: in a shared network, or else on the
@@ -44,7 +45,8 @@ fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Tas
 fn find_address(
     state: &State,
     networks: &[&str],
-    (task, container): (&Task, &ContainerSpec),
+    task: &Task,
+    container: &ContainerSpec,
     port: u16,
 ) -> Option<SocketAddr> {
     let shared = task.network_names(container).filter(|name| networks.is_empty() || networks.contains(name));

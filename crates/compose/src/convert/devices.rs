@@ -19,10 +19,14 @@ pub(super) fn convert_device_requests(
         let kind = device_kind(request)?;
         // An ID with `=` is already a full name. A kind without a vendor, such as `gpu`, becomes Docker's
         // default.
-        let full_name = |id: &String| match (id.contains('='), kind.contains('/')) {
-            (true, _) => id.clone(),
-            (false, true) => format!("{kind}={id}"),
-            (false, false) => format!("{DEFAULT_GPU_KIND}={id}"),
+        let full_name = |id: &String| {
+            if id.contains('=') {
+                id.clone()
+            } else if kind.contains('/') {
+                format!("{kind}={id}")
+            } else {
+                format!("{DEFAULT_GPU_KIND}={id}")
+            }
         };
         let share = request.share.unwrap_or(cluster::WHOLE_DEVICE);
         if request.ids.is_empty() {

@@ -1,5 +1,11 @@
-//! Turns the encrypted variables of a project into secrets. A service with marks in its environment gets one
-//! secret with their values, so it is updated exactly when one of these changes.
+//! Turns the encrypted variables of a project (from env files that SOPS has encrypted) into secrets.
+//!
+//! While a project is loaded, each encrypted value is represented by a mark, such as `<encrypted:PASSWORD>`.
+//! The marks stay in the environment of the service's spec. The plain values go into one secret per service,
+//! so the service is updated exactly when one of its values changes. This takes two steps:
+//!
+//! 1. `add_secret` makes the container refer to that secret. It needs no key.
+//! 2. `decrypt_variables` creates the content of the secret.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +33,9 @@ pub struct Decrypted {
     pub warnings: Vec<String>,
 }
 
-/// Gives the marks in a container's environment names that do not depend on other services. Returns the new
-/// name of each.
+/// Renames the marks in a container's environment, and returns a map from old to new names. The old names are
+/// numbered across the project (`PASSWORD#2`). The new names are numbered within this container, so that a
+/// change in another service does not update this service.
 fn rename_marks(
     project: &compose::Project,
     environment: &mut BTreeMap<String, String>,
@@ -37,9 +44,11 @@ fn rename_marks(
     let mut renamed = BTreeMap::<String, String>::new();
     for value in environment.values_mut() {
         *value = replace_marks(value, |old| {
-            project.encrypted.has_mark(old).then(|| {
-                format_mark(renamed.entry(old.to_owned()).or_insert_with(|| names.add(name_variable(old))))
-            })
+            if !project.encrypted.has_mark(old) {
+                return None;
+            }
+            let new = renamed.entry(old.to_owned()).or_insert_with(|| names.add(name_variable(old)));
+            Some(format_mark(new))
         });
     }
     renamed
@@ -108,6 +117,7 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
         insert_marked_values(text, &values, &mut budget)
             .context("the project is too large after decrypting it")
     };
+    // Insert the values into the secrets that the project declares.
     let stored: Vec<String> = stored_secrets(project).map(|secret| secret.name.clone()).collect();
     for secret in project.secrets.values_mut() {
         if let compose::Origin::Environment { value: text, .. } | compose::Origin::Content(text) =
@@ -120,6 +130,7 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
             }
         }
     }
+    // Create the secret of each service that has marks in its environment.
     for (name, service) in &project.services {
         let mut environment = service.container.environment.clone();
         for (variable, value) in &environment {
@@ -129,10 +140,10 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
             );
         }
         let renamed = rename_marks(project, &mut environment).into_iter();
-        let own: BTreeMap<String, String> =
+        let service_values: BTreeMap<String, String> =
             renamed.filter_map(|(old, new)| Some((new, values.get(&old)?.clone()))).collect();
-        if !own.is_empty() {
-            decrypted.secrets.insert(name_secret(project, name), encode_marked_values(&own));
+        if !service_values.is_empty() {
+            decrypted.secrets.insert(name_secret(project, name), encode_marked_values(&service_values));
         }
     }
     Ok(decrypted)

@@ -11,18 +11,19 @@ const DEFAULT_MODE: u32 = 0o444;
 /// Returns the secrets to store in the cluster: all except the secrets that are only used for building
 /// images.
 pub(super) fn stored_secrets(project: &compose::Project) -> impl Iterator<Item = &compose::StoredFile> {
-    let uses = |files: &[compose::FileUse], key: &str| files.iter().any(|file| file.source == key);
-    let is_stored = move |key: &str| {
-        let mut services = project.services.values();
-        let mut builds = services.clone().filter_map(|service| service.build.as_ref());
-        let mut backups = project.volumes.values().filter_map(|volume| volume.backup.as_ref());
-        let mut csi_specs = project.volumes.values().filter_map(|volume| volume.csi.as_ref());
-        services.any(|service| uses(&service.secrets, key))
-            || backups.any(|policy| policy.secrets.values().any(|used| used == key))
-            || csi_specs.any(|spec| spec.secrets.values().any(|used| used == key))
-            || !builds.any(|build| uses(&build.secrets, key))
-    };
-    project.secrets.iter().filter(move |(key, _)| is_stored(key)).map(|(_, file)| file)
+    project.secrets.iter().filter(move |(key, _)| !is_only_for_builds(project, key)).map(|(_, file)| file)
+}
+
+/// Returns whether a build uses the secret with this key, and no service or volume uses it.
+fn is_only_for_builds(project: &compose::Project, key: &str) -> bool {
+    let uses = |files: &[compose::FileUse]| files.iter().any(|file| file.source == key);
+    let mut builds = project.services.values().filter_map(|service| service.build.as_ref());
+    let mut backups = project.volumes.values().filter_map(|volume| volume.backup.as_ref());
+    let mut csi_specs = project.volumes.values().filter_map(|volume| volume.csi.as_ref());
+    let is_used_in_cluster = project.services.values().any(|service| uses(&service.secrets))
+        || backups.any(|policy| policy.secrets.values().any(|used| used == key))
+        || csi_specs.any(|spec| spec.secrets.values().any(|used| used == key));
+    !is_used_in_cluster && builds.any(|build| uses(&build.secrets))
 }
 
 /// Returns the settings for backups with the full names of their secrets, instead of the keys in the project.
@@ -68,11 +69,7 @@ pub(super) fn used_files(
     project: &compose::Project,
     service: &compose::Service,
 ) -> Result<Vec<cluster::FileUse>> {
-    let secrets = service.secrets.iter();
-    let secrets = secrets.map(|file| (FileKind::Secret, file, project.secrets.get(&file.source)));
-    let configs = service.configs.iter();
-    let configs = configs.map(|file| (FileKind::Config, file, project.configs.get(&file.source)));
-    let convert = |(kind, file, stored): (FileKind, &compose::FileUse, Option<&compose::StoredFile>)| {
+    let convert = |kind: FileKind, file: &compose::FileUse, stored: Option<&compose::StoredFile>| {
         let stored = stored.with_context(|| format!("{kind} {} is not declared", file.source))?;
         Ok(cluster::FileUse {
             kind,
@@ -85,7 +82,11 @@ pub(super) fn used_files(
             mode: file.mode.unwrap_or(DEFAULT_MODE),
         })
     };
-    secrets.chain(configs).map(convert).collect()
+    let secrets =
+        service.secrets.iter().map(|file| convert(FileKind::Secret, file, project.secrets.get(&file.source)));
+    let configs =
+        service.configs.iter().map(|file| convert(FileKind::Config, file, project.configs.get(&file.source)));
+    secrets.chain(configs).collect()
 }
 
 /// Reads the file of a secret or config.

@@ -52,7 +52,7 @@ pub(super) fn convert_port(port: &compose::Port) -> cluster::Port {
         host_ip: port.host_ip.map(|address| address.to_string()),
         protocol: port.protocol,
         mode: port.mode,
-        published_range: port.published.filter(|_| published.is_none()),
+        published_range: if published.is_none() { port.published } else { None },
     }
 }
 

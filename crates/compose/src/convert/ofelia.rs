@@ -1,4 +1,6 @@
-//! Adds the jobs to a stack that its services declare with ofelia's labels.
+//! Adds jobs to a stack that its services declare with labels of ofelia, a cron daemon for Docker. Each job
+//! becomes a scheduled service, and its labels are removed, so that a running ofelia does not start it a
+//! second time.
 
 use anyhow::{Result, bail};
 

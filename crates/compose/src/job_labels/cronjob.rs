@@ -1,4 +1,5 @@
-//! Labels of swarm-cronjob, which make their service a job with a schedule.
+//! Reads the labels of swarm-cronjob, a program that starts Swarm services on a schedule. In Wharf, these
+//! labels make the service itself a scheduled job.
 
 use wharf_cluster::model::{Overlap, Schedule};
 
@@ -23,7 +24,10 @@ pub struct CronJob {
 /// If a label is invalid.
 pub fn parse(labels: &Labels) -> Result<Option<CronJob>, LabelProblem> {
     let find = |name: &str| labels.get(&format!("{PREFIX}{name}")).map(String::as_str);
-    let Some(text) = find("schedule").filter(|_| is_true(find("enable"))) else { return Ok(None) };
+    if !is_true(find("enable")) {
+        return Ok(None);
+    }
+    let Some(text) = find("schedule") else { return Ok(None) };
     let label = format!("{PREFIX}schedule");
     let times = parse_schedule(&label, text)?;
     let replicas = find("replicas").map_or(Ok(1), str::parse).map_err(|_| {

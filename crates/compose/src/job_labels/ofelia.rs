@@ -1,5 +1,13 @@
-//! Labels of ofelia, `ofelia.KIND.JOB.SETTING`. Each job becomes a service of its own with a schedule. A job
-//! that Wharf cannot run causes a warning and keeps its labels, so that ofelia can still run it.
+//! Reads the labels of ofelia, a cron daemon for Docker. They have the form `ofelia.KIND.JOB.SETTING`:
+//!
+//! ```text
+//! ofelia.enabled: "true"
+//! ofelia.job-exec.cleanup.schedule: "@daily"
+//! ofelia.job-exec.cleanup.command: rm -r /tmp/cache
+//! ```
+//!
+//! Each job becomes a scheduled service of its own, named `SERVICE-JOB`. A job that Wharf cannot run causes a
+//! warning and keeps its labels, so that ofelia can still run it.
 
 mod container;
 
@@ -122,7 +130,8 @@ fn parse_times(label: &str, text: &str) -> Result<(Schedule, Option<LabelProblem
     let [second, minute, hour, day, month] = written.split_whitespace().collect::<Vec<_>>()[..] else {
         return Ok((parse_schedule(label, text)?, None));
     };
-    // What version 0.3 rejects was written for 0.4, whose five fields begin with the minute.
+    // Five fields are ambiguous. Try the meaning of version 0.3 by adding a weekday. If that is invalid, the
+    // schedule was written for 0.4, whose five fields begin with the minute.
     let Ok(times) = parse_schedule(label, &format!("{text} *")) else {
         return Ok((parse_schedule(label, text)?, None));
     };
@@ -147,7 +156,7 @@ fn add_job(
             return Err(LabelProblem::new(label, format!("{kind} is not supported"), hint));
         }
     };
-    let (times, difference) = parse_times(label, text)?;
+    let (times, ambiguity_warning) = parse_times(label, text)?;
     let replace_invalid = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let name = format!("{}-{}", service.name, labels.name.chars().map(replace_invalid).collect::<String>());
     if name.len() > MAX_NAME_LENGTH
@@ -160,7 +169,8 @@ fn add_job(
     // ofelia lets runs overlap by default. Waiting comes closest, because it omits no run of a job that is
     // rarely late.
     let overlap = if is_true(labels.take_value("no-overlap")) { Overlap::Skip } else { Overlap::Wait };
-    found.warnings.extend(difference.into_iter().chain(warn_about_utc(label, &times, "ofelia")));
+    found.warnings.extend(ambiguity_warning);
+    found.warnings.extend(warn_about_utc(label, &times, "ofelia"));
     let hint = "Wharf runs the job without it; results are in wharf get jobs and wharf events";
     found
         .warnings

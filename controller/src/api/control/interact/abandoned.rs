@@ -28,13 +28,15 @@ pub(super) async fn remove_run(core: &Core, caller: &Caller, name: &ServiceName,
             return;
         }
         let current = *leadership.borrow_and_update();
-        let removed = match current.leader {
-            _ if current.leading => {
-                let command = Command::RemoveService { service: name.clone(), volumes: false };
-                core.proposer.propose(None, command).await.map(drop).map_err(Status::from)
-            }
-            Some(leader) if leader != core.id.0 => request_removal(core, caller, name, leader).await,
-            _ => Err(Status::unavailable("no leader is known")),
+        let removed = if current.leading {
+            let command = Command::RemoveService { service: name.clone(), volumes: false };
+            core.proposer.propose(None, command).await.map(drop).map_err(Status::from)
+        } else if let Some(leader) = current.leader
+            && leader != core.id.0
+        {
+            request_removal(core, caller, name, leader).await
+        } else {
+            Err(Status::unavailable("no leader is known"))
         };
         let Err(error) = removed else { return };
         if error.code() == Code::NotFound {

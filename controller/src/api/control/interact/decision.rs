@@ -1,5 +1,6 @@
-//! Decides whether a client may have an interaction. Every kind is listed, so that a new one does not compile
-//! without a decision.
+//! Authorizes interactions, which are streams between a client and a task or node (`exec`, `attach`, `cp` and
+//! so on), and removes what the client may not see from the responses. The `match` lists every kind of
+//! interaction, so that a new kind does not compile until it has a rule.
 
 use tonic::Status;
 
@@ -51,7 +52,8 @@ pub(super) fn check_interaction(
         };
     };
     let stack = find_service_owner(&service.name, &service.spec);
-    let enter = || check_entry(state, rights, service, &template.container);
+    // Access to the inside of a container, as with a shell.
+    let check_container_access = || check_entry(state, rights, service, &template.container);
     let decision = match what {
         What::Top(_) | What::Stats(_) | What::Inspect(_) | What::Wait(_) => rights.check(Action::Read, stack),
         What::Checkpoint(request) if request.action.is_none() => rights.check(Action::Read, stack),
@@ -59,7 +61,7 @@ pub(super) fn check_interaction(
         What::Kill(_) | What::Pause(_) | What::Start(_) | What::Stop(_) => {
             rights.check(Action::Restart, stack)
         }
-        What::Exec(exec) if exec.privileged && !rights.is_admin() => enter()
+        What::Exec(exec) if exec.privileged && !rights.is_admin() => check_container_access()
             .and_then(|()| check_privilege(state, stack, "the command", &Privilege::new("privileged", ""))),
         What::Exec(_)
         | What::Attach(_)
@@ -70,15 +72,15 @@ pub(super) fn check_interaction(
         | What::StatPath(_)
         | What::Diff(_)
         | What::Export(_)
-        | What::Checkpoint(_) => enter(),
+        | What::Checkpoint(_) => check_container_access(),
         What::Commit(_) => {
             check_image_interaction(state, rights, what)?;
-            enter()
+            check_container_access()
         }
         What::Update(update) => {
             let resources = update.resources.map(Resources::from);
             let settings = update.kernel_settings.clone().map(KernelSettings::try_from).transpose()?;
-            let deploy = rights.check(Action::Deploy, stack).and_then(|()| enter());
+            let deploy = rights.check(Action::Deploy, stack).and_then(|()| check_container_access());
             deploy.and_then(|()| {
                 check_new_limits(state, rights, service, resources.as_ref(), settings.as_ref())
             })
@@ -91,8 +93,9 @@ pub(super) fn check_interaction(
     decision.map_err(refuse)
 }
 
-/// Removes the volumes and tasks of other stacks from the description of a node, and environment values from
-/// the description of a container.
+/// Removes the volumes and tasks of other stacks from the description of a node. With `hides_values`, also
+/// removes environment values from the description of a container, and labels with password hashes unless
+/// `shows_hashes`.
 pub(super) fn restrict_frame(
     call: &Call,
     hides_values: bool,

@@ -1,6 +1,8 @@
-//! Decides whether a client may build, read or change images. The controller checks the names in the request.
-//! The node gets limits for what only it sees: the messages of a build, the names in an archive, and the
-//! image that a name refers to.
+//! Decides whether a client may build, read or change images.
+//!
+//! The controller checks the image names in the request. Other things are visible only to the node: the
+//! messages of a build, the names in an archive, and the image that a name refers to. For non-admin clients,
+//! the controller therefore sends `ImageLimits` with the request, and the node enforces them.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,7 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
     if rights.is_admin() {
         return Ok(());
     }
-    let Needs { action, store, writes } = find_needs(what);
+    let RequiredRights { action, store, writes } = find_required_rights(what);
     rights.check_anywhere(action).map_err(refuse)?;
     if store.is_some_and(|store| Some(store) != find_image_store(state)) {
         let message = "only admins use the images of a node, or of another registry than that of the cluster's endpoint";
@@ -34,7 +36,7 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
 }
 
 /// Rights that an interaction needs.
-struct Needs<'a> {
+struct RequiredRights<'a> {
     /// Action that the client must be allowed in any stack.
     action: Action,
     /// Place of the stored images that the interaction uses. Clients choose it.
@@ -42,8 +44,8 @@ struct Needs<'a> {
     writes: Vec<ImageWrite<'a>>,
 }
 
-fn find_needs(what: &What) -> Needs<'_> {
-    let deploy = |store, writes| Needs { action: Action::Deploy, store, writes };
+fn find_required_rights(what: &What) -> RequiredRights<'_> {
+    let deploy = |store, writes| RequiredRights { action: Action::Deploy, store, writes };
     match what {
         What::Build(build) => {
             deploy(None, list_pushes(build).iter().map(|name| ImageWrite::Push(name)).collect())
@@ -52,22 +54,24 @@ fn find_needs(what: &What) -> Needs<'_> {
             deploy(Some(&commit.store), omit_empty(&commit.name).map(ImageWrite::Store).collect())
         }
         What::Commit(commit) => deploy(None, vec![ImageWrite::Push(&commit.name)]),
-        What::Image(ImageAction { what: Some(action), store }) => find_action_needs(action, store),
-        _ => Needs { action: Action::Manage, store: None, writes: Vec::new() },
+        What::Image(ImageAction { what: Some(action), store }) => find_rights_for_action(action, store),
+        _ => RequiredRights { action: Action::Manage, store: None, writes: Vec::new() },
     }
 }
 
-fn find_action_needs<'a>(action: &'a image_action::What, store: &'a str) -> Needs<'a> {
+fn find_rights_for_action<'a>(action: &'a image_action::What, store: &'a str) -> RequiredRights<'a> {
     use image_action::What::{
         Build, Check, Find, Import, Inspect, List, Load, PruneBuilds, Pull, Push, Remove, Save, Tag,
     };
     let store_all = |names: &'a [String]| names.iter().map(|name| ImageWrite::Store(name));
     let writes = match action {
-        Find(_) | Check(_) => return Needs { action: Action::Read, store: None, writes: Vec::new() },
-        Inspect(_) | List(_) | Save(_) => {
-            return Needs { action: Action::Read, store: Some(store), writes: Vec::new() };
+        Find(_) | Check(_) => {
+            return RequiredRights { action: Action::Read, store: None, writes: Vec::new() };
         }
-        PruneBuilds(_) => return Needs { action: Action::Manage, store: None, writes: Vec::new() },
+        Inspect(_) | List(_) | Save(_) => {
+            return RequiredRights { action: Action::Read, store: Some(store), writes: Vec::new() };
+        }
+        PruneBuilds(_) => return RequiredRights { action: Action::Manage, store: None, writes: Vec::new() },
         // Loaded images get no names until the client requests them. For a pull, the node gets limits.
         Load(_) | Pull(_) => Vec::new(),
         Tag(request) => vec![ImageWrite::Store(&request.name)],
@@ -75,11 +79,15 @@ fn find_action_needs<'a>(action: &'a image_action::What, store: &'a str) -> Need
         Push(request) => vec![ImageWrite::Push(&request.name)],
         Import(request) => omit_empty(&request.name).map(ImageWrite::Store).collect(),
         Build(request) => {
-            let names = store_all(&request.names).filter(|_| request.output() == BuildOutput::Store);
-            names.chain(omit_empty(&request.cache_to).map(ImageWrite::Push)).collect()
+            let mut writes = Vec::new();
+            if request.output() == BuildOutput::Store {
+                writes.extend(store_all(&request.names));
+            }
+            writes.extend(omit_empty(&request.cache_to).map(ImageWrite::Push));
+            writes
         }
     };
-    Needs { action: Action::Deploy, store: Some(store), writes }
+    RequiredRights { action: Action::Deploy, store: Some(store), writes }
 }
 
 fn omit_empty(name: &str) -> impl Iterator<Item = &str> {
@@ -120,7 +128,7 @@ fn find_limits(state: &State, rights: &Rights, what: &What) -> Option<ImageLimit
             Load(_) | Remove(_) => Some(ImageLimits::default()),
             Pull(pull) => {
                 let may_write = check_image_write(state, rights, ImageWrite::Store(&pull.name)).is_ok();
-                let names = may_write.then(|| pull.name.clone()).into_iter().collect();
+                let names = if may_write { vec![pull.name.clone()] } else { Vec::new() };
                 Some(ImageLimits {
                     names,
                     may_refresh: may_refresh_image(state, &pull.name),

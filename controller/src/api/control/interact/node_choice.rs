@@ -24,6 +24,7 @@ pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<In
     let name = &interaction.target;
     let node = if name.is_empty() {
         let BuiltImage { repository, platforms } = find_built_image(interaction);
+        // The highest rating wins, so a matching platform outranks the weight. `None` excludes the node.
         let rate = |node: &Node| {
             node.is_schedulable().then(|| (has_platform(node, platforms), calculate_weight(node, repository)))
         };

@@ -75,42 +75,46 @@ pub(super) async fn wait_for_start(core: &Core, text: &str) {
     let must_wait = |state: &State| match ServiceOrTask::find(state, text) {
         Ok(ServiceOrTask::Task(id)) => state.task(id).is_some_and(|task| task_start::is_starting(task)),
         Ok(ServiceOrTask::Service(id)) => {
-            let has = |condition: fn(&Task) -> bool| state.tasks_of(id).any(|task| condition(task));
-            !has(|task| task.is_wanted() && has_container(task)) && has(task_start::is_starting)
+            let is_running = state.tasks_of(id).any(|task| task.is_wanted() && has_container(task));
+            !is_running && state.tasks_of(id).any(|task| task_start::is_starting(task))
         }
         Err(_) => false,
     };
-    task_start::wait_while(core, |state| must_wait(state) && find_obstacle(state, text).is_none()).await;
+    task_start::wait_while(core, |state| must_wait(state) && explain_unplaced(state, text).is_none()).await;
 }
 
-/// Returns why the service that matches `text`, or the service of such a task, gets no node. A run waits for
-/// its node.
-fn find_obstacle(state: &State, text: &str) -> Option<String> {
+/// Returns why the scheduler finds no node for the service that `text` names, or for the service of the named
+/// task. Returns `None` for the service of `wharf run`, whose clients wait until it has a node.
+fn explain_unplaced(state: &State, text: &str) -> Option<String> {
     let id = match ServiceOrTask::find(state, text).ok()? {
         ServiceOrTask::Service(id) => id,
         ServiceOrTask::Task(id) => state.task(id).filter(|task| task.node.is_none())?.service,
     };
     let service = state.service(id).filter(|service| !service.is_run())?;
-    let is_on_its_way = state.tasks_of(id).any(|task| task.node.is_some() && task_start::is_starting(task));
-    wharf_cluster::sleep::explain_missing_node(state, service).filter(|_| !is_on_its_way)
+    if state.tasks_of(id).any(|task| task.node.is_some() && task_start::is_starting(task)) {
+        return None;
+    }
+    wharf_cluster::sleep::explain_missing_node(state, service)
 }
 
 /// Returns the running task that matches `text`. If `text` names a service, this is its running task with the
 /// lowest slot.
 pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Status> {
-    let advise =
-        |command: String| find_obstacle(state, text).unwrap_or_else(|| format!("to see why, run: {command}"));
+    let advise = |command: String| {
+        explain_unplaced(state, text).unwrap_or_else(|| format!("to see why, run: {command}"))
+    };
     let task = match ServiceOrTask::find(state, text)? {
         ServiceOrTask::Task(id) => {
             let found = state.task(id).ok_or_else(|| missing_error("task", text))?;
-            // While a task stops, its successor may be the newest one, but does not run yet.
+            // A name means the newest task of its slot. That task may have no container yet because its
+            // predecessor is still stopping. The predecessor is used then.
             let stopping =
                 || find_tasks(state, text).into_iter().rfind(|task| has_container(task) && !task.lost);
             if has_container(found) { found } else { stopping().unwrap_or(found) }
         }
         ServiceOrTask::Service(id) => {
             let running = state.tasks_of(id).filter(|task| has_container(task));
-            // A task that stops, or was lost with its node, counts only if no other one runs.
+            // A task that stops, or was lost with its node, is chosen only if no other task runs.
             let running = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id));
             running.ok_or_else(|| {
                 Status::failed_precondition(match state.service(id).map(|service| state.activity(service)) {
@@ -134,15 +138,16 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
             if task.status.state == TaskState::Orphaned { "was lost" } else { "could not be created" };
         return Err(Status::failed_precondition(format!("container {name} {problem}: {reason}")));
     }
-    let Some(node) = task.node.filter(|_| has_container(task)) else {
-        return Err(Status::failed_precondition(format!(
-            "task {name} is not running, its state is {}; {}",
-            task.status.state,
-            advise(format!("wharf describe task {name}"))
-        )));
-    };
-    let node_name = state.node_name(node);
-    Ok(InteractionTarget { task: Some(task.id), node, node_name })
+    if let Some(node) = task.node
+        && has_container(task)
+    {
+        return Ok(InteractionTarget { task: Some(task.id), node, node_name: state.node_name(node) });
+    }
+    Err(Status::failed_precondition(format!(
+        "task {name} is not running, its state is {}; {}",
+        task.status.state,
+        advise(format!("wharf describe task {name}"))
+    )))
 }
 
 fn is_standalone(state: &State, task: &Task) -> bool {

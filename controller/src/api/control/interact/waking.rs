@@ -1,4 +1,5 @@
-//! Wakes the service of an interaction, and keeps it awake.
+//! Wakes a service for an interaction such as `exec`. A service that can sleep is scaled to zero while it is
+//! idle. A `Lease` wakes it, and keeps it awake until the lease is dropped.
 
 use std::sync::Arc;
 
@@ -15,7 +16,9 @@ use wharf_proto::v1::{Interaction, interaction::What};
 /// Returns a lease if an interaction works in a service that can sleep, and the client may enter that
 /// service. A sleeping service is healthy afterwards, unless its start fails or takes too long.
 pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &Interaction) -> Option<Lease> {
-    interaction.what.as_ref().filter(|what| needs_container(what))?;
+    if !interaction.what.as_ref().is_some_and(needs_container) {
+        return None;
+    }
     let id = {
         let state = call.published.state();
         let service = find_service(&state, &interaction.target).filter(|service| service.spec.can_sleep())?;
@@ -23,7 +26,7 @@ pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &I
         service.id
     };
     let lease = Lease::take(sessions, id, Purpose::Command).await;
-    // A user may want to find out why a container that runs is not healthy.
+    // Do not wait if a container already runs: the user may want to find out why it is not healthy.
     let has_task = call.published.state().tasks_of(id).any(|task| task.is_wanted() && has_container(task));
     if !has_task {
         task_start::wait_while(&call.core, |state| is_about_to_run(state, id)).await;
@@ -49,8 +52,8 @@ fn needs_container(what: &What) -> bool {
     }
 }
 
-/// Returns the service that `text` names, or whose task it names. The first slot of a sleeping service has no
-/// task.
+/// Returns the service that `text` names, or whose task it names. A sleeping service has no tasks, so the
+/// name of its first slot (`shop/web.1`) is resolved by removing the suffix.
 fn find_service<'a>(state: &'a State, text: &str) -> Option<&'a Arc<Service>> {
     match ServiceOrTask::find(state, text) {
         Ok(ServiceOrTask::Service(id)) => state.service(id),

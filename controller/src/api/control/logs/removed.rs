@@ -1,4 +1,5 @@
-//! Selects the logs of removed tasks for a request, and the order in which they are read.
+//! Selects the logs of removed tasks for a request, and the order in which they are read. These tasks are no
+//! longer in the replicated state, so the leader asks the nodes which logs they still store.
 
 use std::collections::BTreeMap;
 
@@ -37,13 +38,14 @@ pub(super) async fn find_logs(
     Ok(found)
 }
 
-/// Says which nodes may have further logs.
+/// Returns a note that names the nodes whose logs are missing from `found`, if there are any.
 pub(super) fn describe_gap(found: &RemovedLogs) -> Option<String> {
     describe_missing_nodes(&found.missing_nodes, "logs of removed tasks")
 }
 
-/// Returns the logs that may have requested lines, in groups that are read one log after the other. The tasks
-/// of a slot have run one after the other, too. `logs` are in the order of their tasks.
+/// Returns the logs that may contain requested lines, in at most `MAX_STREAMS` groups per node. The caller
+/// reads the groups concurrently, and the logs within a group sequentially. The logs of one slot on a node
+/// share a group, because their tasks ran one after the other. `logs` must be in the order of their tasks.
 pub(super) fn group_logs<'a>(logs: &'a [RemovedLog], request: &LogsRequest) -> Vec<Vec<&'a RemovedLog>> {
     let (tail, since) = request
         .continuation
@@ -55,9 +57,13 @@ pub(super) fn group_logs<'a>(logs: &'a [RemovedLog], request: &LogsRequest) -> V
     }
     let mut groups: BTreeMap<(&str, usize), Vec<&RemovedLog>> = BTreeMap::new();
     for (number, ((node, _), logs)) in slots.into_iter().enumerate() {
-        // Each log has at least one line, unless it is after the requested time.
-        let wanted = tail.filter(|_| request.until == 0).and_then(|tail| usize::try_from(tail).ok());
-        let skipped = logs.len().saturating_sub(wanted.unwrap_or(usize::MAX));
+        // Each log has at least one line, so the last `tail` logs of a slot suffice. With `until`, they may
+        // not, because all their lines could be too new.
+        let needed_logs = match tail {
+            Some(tail) if request.until == 0 => usize::try_from(tail).unwrap_or(usize::MAX),
+            _ => usize::MAX,
+        };
+        let skipped = logs.len().saturating_sub(needed_logs);
         groups.entry((node, number % MAX_STREAMS)).or_default().extend(&logs[skipped..]);
     }
     groups.into_values().collect()

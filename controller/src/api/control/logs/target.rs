@@ -18,13 +18,14 @@ impl ServiceOrTask {
             ServiceOrTask::Service(id) => {
                 state.tasks_of(id).filter(|task| has_started(task)).map(|task| task.id).collect()
             }
-            ServiceOrTask::Task(id) => {
-                state.task(id).filter(|task| has_started(task)).map(|task| task.id).into_iter().collect()
-            }
+            ServiceOrTask::Task(id) => match state.task(id) {
+                Some(task) if has_started(task) => vec![task.id],
+                _ => Vec::new(),
+            },
         }
     }
 
-    /// Returns whether this is a service that sleeps.
+    /// Returns whether this is a service that is scaled to zero until a request wakes it.
     pub(super) fn is_asleep(self, state: &State) -> bool {
         let ServiceOrTask::Service(id) = self else { return false };
         state.service(id).is_some_and(|service| state.activity(service) == Activity::Asleep)
@@ -34,8 +35,10 @@ impl ServiceOrTask {
     pub(super) fn is_waiting_for_first_task(self, state: &State) -> bool {
         // The reason why a task has no node, such as a dependency, is stored with its service.
         let is_unplaced = |task: &Task| {
-            let service = state.service(task.service).filter(|_| task.node.is_none());
-            service.is_some_and(|service| service.unplaced.contains_key(&task.template_version))
+            task.node.is_none()
+                && state
+                    .service(task.service)
+                    .is_some_and(|service| service.unplaced.contains_key(&task.template_version))
         };
         let is_starting = |task: &Task| task_start::is_starting(task) && !is_unplaced(task);
         let is_any_starting = match self {

@@ -76,12 +76,13 @@ impl TaskLog {
                 request.since = last_sent / 1_000_000;
             }
             match result {
-                // The log has moved with the task.
+                // The task has moved to another node together with its log, so continue reading there.
                 StreamResult::Complete if self.find_node() != node => {}
                 StreamResult::Complete | StreamResult::ClientGone => return,
                 StreamResult::Interrupted(reason) => {
                     // Further attempts that bring no new line do not repeat the note.
-                    if !std::mem::replace(&mut has_noted, true) {
+                    if !has_noted {
+                        has_noted = true;
                         self.send_note(client, &reason).await;
                     }
                 }

@@ -1,6 +1,9 @@
-//! Names at the Docker socket of a node, which its users write in their requests. The cluster stores what
-//! they create under names with the node (see [`wharf_cluster::local_name`]). The socket also shows objects
-//! of the cluster that are on the node, so a name can mean one of them, too. Own objects have precedence.
+//! Translates the names that users write at a node's own Docker socket into the names in the cluster's state.
+//!
+//! Users of two nodes can both create a volume `data`, so the cluster stores each object under a name that
+//! includes the creating node (see [`wharf_cluster::local_name`]). Such an object is the node's "own". The
+//! socket also shows cluster-wide objects that are on the node, so a name can be ambiguous. The node's own
+//! object then has precedence.
 
 use std::sync::Arc;
 
@@ -48,11 +51,14 @@ pub(super) fn use_stored_names(state: &State, node: NodeId, request: &mut GetReq
     }
 }
 
-/// Returns the name in the cluster of the volume that users of a node call `name`. The volume may not exist
-/// yet.
+/// Returns the stored name of the volume that users of a node call `name`. The first match wins:
 ///
-/// A name of the cluster's own volumes always means this volume, even if it is on another node. So nobody
-/// gets an empty volume after their data was moved or lost.
+/// 1. `name` itself, if it already includes a node;
+/// 2. the node's own volume;
+/// 3. a volume that this machine's users created while the node had another name;
+/// 4. the cluster-wide volume `name`, even if it is on another node, so that users do not get an empty volume
+///    after their data was moved or lost;
+/// 5. the name for a new volume of the node.
 pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> String {
     let own = own_name(state, node, name);
     if creating_node(name).is_some() {
@@ -65,21 +71,24 @@ pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> Strin
     // users.
     let hostname = state.node(node).map(|node| node.description.hostname.as_str());
     let is_of_known_node = |name: &str| state.nodes().any(|node| is_created_on(name, &node.name));
-    let is_earlier = |volume: &&Arc<Volume>| {
+    let is_from_earlier_name = |volume: &&Arc<Volume>| {
         local_name(&volume.name) == name
             && creating_node(&volume.name)
                 .is_some_and(|creator| Some(creator) == hostname || !is_of_known_node(&volume.name))
             && has_data(state, node, volume)
     };
-    let earlier = state.volumes().find(is_earlier).or_else(|| state.volume(name));
-    earlier.map_or(own, |volume| volume.name.to_string())
+    let existing = state.volumes().find(is_from_earlier_name).or_else(|| state.volume(name));
+    existing.map_or(own, |volume| volume.name.to_string())
 }
 
 /// Returns whether containers of a node's users may use a volume: it is on this node, or it is not a declared
 /// volume of a stack and either a network file system or on no node yet.
 pub(super) fn may_use_volume(state: &State, node: NodeId, volume: &Volume) -> bool {
-    let is_open = || !is_declared(volume.stack.as_deref()) && !is_of_other_node(state, node, &volume.name);
-    volume.nodes.contains_key(&node) || ((volume.nodes.is_empty() || volume.is_shared()) && is_open())
+    if volume.nodes.contains_key(&node) {
+        return true;
+    }
+    let fits_any_node = volume.nodes.is_empty() || volume.is_shared();
+    fits_any_node && !is_declared(volume.stack.as_deref()) && !is_of_other_node(state, node, &volume.name)
 }
 
 fn has_data(state: &State, node: NodeId, volume: &Volume) -> bool {

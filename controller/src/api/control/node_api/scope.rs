@@ -1,6 +1,12 @@
-//! Limits of an agent's requests, which it sends for the users of its node's Docker socket. They have rights
-//! on the containers of their node, and on volumes and networks that no stack declares, but not on the rest
-//! of the cluster.
+//! Authorizes the requests that an agent sends for the users of its node's Docker socket. These users have no
+//! roles. They may use the containers of their node, and volumes and networks that no stack declares, but not
+//! the rest of the cluster.
+//!
+//! * For reads, `includes_event` and `restrict` filter events and objects.
+//! * For writes, `limit_container` and the `check_*` methods refuse a request before it is proposed.
+//!
+//! An object is the node's "own" if users of this node have created it. Its stored name then includes the
+//! node (`local_names`).
 //!
 //! A run is a service with a single task, in the stack [`RUN_STACK`] and with settings in `spec.run`. It is
 //! either a task of `wharf run` or a standalone container, which Docker's API creates. Only the latter has
@@ -48,7 +54,8 @@ impl NodeScope {
         let identity = Caller::from_extensions(request)?.identity();
         let node = identity.and_then(|identity| identity.id.parse().ok());
         let scope = node.map(NodeScope).ok_or_else(no_node_error)?;
-        scope.check_node(state).map(|()| scope)
+        scope.check_node(state)?;
+        Ok(scope)
     }
 
     /// Fails if the node was removed from the cluster.
@@ -132,31 +139,18 @@ impl NodeScope {
                     || service().is_some_and(|service| self.may_read_service(state, service));
                 is_own_node(&task.node_id) && (task.listed.is_none() || may_read_settings())
             }
-            Object::Service(service) => {
-                let Some(known) = service.id.parse().ok().and_then(|id| state.service(id)) else {
-                    return false;
-                };
-                // Of the service's templates, the node may read only the templates of its own tasks.
-                let tasks = state.tasks_of(known.id).filter(|task| task.node == Some(self.0));
-                let active = tasks.filter(|task| !task.is_final() || known.is_standalone());
-                let templates: BTreeSet<u64> = active.map(|task| task.template_version).collect();
-                service.history.retain(|version| templates.contains(&version.version));
-                if !templates.contains(&service.template)
-                    && let Some(spec) = &mut service.spec
-                {
-                    spec.template = None;
-                }
-                !templates.is_empty()
-            }
+            Object::Service(service) => self.restrict_service(state, service),
             Object::Volume(volume) => {
                 volume.used_by.retain(|service| self.has_tasks_of(state, service));
-                // Other volumes that are on no node yet may be placed on another node.
-                let is_certain =
-                    |known: &model::Volume| known.is_shared() || is_own(state, self.0, &known.name);
-                let may_use =
-                    |known: &model::Volume| may_use_volume(state, self.0, known) && is_certain(known);
-                volume.homes.iter().chain(&volume.copies).any(|home| is_own_node(&home.node_id))
-                    || state.volume(&volume.name).is_some_and(|known| may_use(known))
+                let is_on_node =
+                    volume.homes.iter().chain(&volume.copies).any(|home| is_own_node(&home.node_id));
+                // A volume that is on no node yet is shown only if it is shared or the node's own. Any other
+                // volume may still be placed on another node.
+                let is_usable_here = |stored: &model::Volume| {
+                    may_use_volume(state, self.0, stored)
+                        && (stored.is_shared() || is_own(state, self.0, &stored.name))
+                };
+                is_on_node || state.volume(&volume.name).is_some_and(|stored| is_usable_here(stored))
             }
             Object::Network(network) => {
                 network.services.retain(|member| self.has_tasks_of(state, &member.service));
@@ -168,23 +162,40 @@ impl NodeScope {
         }
     }
 
+    /// Removes the templates that no task on the node uses from a service. Returns false if the node uses
+    /// none.
+    fn restrict_service(self, state: &State, service: &mut wharf_proto::v1::Service) -> bool {
+        let Some(stored) = service.id.parse().ok().and_then(|id| state.service(id)) else {
+            return false;
+        };
+        let tasks = state.tasks_of(stored.id).filter(|task| task.node == Some(self.0));
+        let active = tasks.filter(|task| !task.is_final() || stored.is_standalone());
+        let templates: BTreeSet<u64> = active.map(|task| task.template_version).collect();
+        service.history.retain(|version| templates.contains(&version.version));
+        if !templates.contains(&service.template)
+            && let Some(spec) = &mut service.spec
+        {
+            spec.template = None;
+        }
+        !templates.is_empty()
+    }
+
     /// Returns whether containers of the node's users may join a network, even if no task on the node uses it
     /// yet. A bridge network still connects only containers of the same node.
     pub(super) fn shows_network(self, state: &State, name: &str) -> bool {
-        // Networks of a Compose project at the cluster's endpoint are only for its containers.
-        let is_open = |network: &model::Network| {
-            (network.spec.attachable
-                || (network.stack.is_none() && network.spec.driver == NetworkDriver::Bridge))
-                && (creating_node(name).is_some() || !network.spec.labels.contains_key(PROJECT_LABEL))
-        };
-        !is_of_other_node(state, self.0, name) && state.network(name).is_some_and(|network| is_open(network))
+        if is_of_other_node(state, self.0, name) {
+            return false;
+        }
+        let Some(network) = state.network(name) else { return false };
+        let is_undeclared_bridge = network.stack.is_none() && network.spec.driver == NetworkDriver::Bridge;
+        (network.spec.attachable || is_undeclared_bridge) && !is_of_cluster_project(name, network)
     }
 
     /// Fails if containers of the node's users may not join a network: they could claim names there, such as
     /// the name of another container's database. Without a network of this name, the command fails.
     pub(super) fn check_network(self, state: &State, name: &str) -> Result<(), Status> {
         let Some(network) = state.network(name) else { return Ok(()) };
-        let is_of_project = creating_node(name).is_none() && network.spec.labels.contains_key(PROJECT_LABEL);
+        let is_of_project = is_of_cluster_project(name, network);
         // Containers that the cluster has placed on this node use the network.
         let is_on_node =
             !is_of_other_node(state, self.0, name) && !is_of_project && network.nodes.contains_key(&self.0);
@@ -361,6 +372,12 @@ impl NodeScope {
         }
         Ok(())
     }
+}
+
+/// Returns whether `docker compose` has created a network through the controllers' Docker endpoint. Such a
+/// network is only for the containers of that project.
+fn is_of_cluster_project(name: &str, network: &model::Network) -> bool {
+    creating_node(name).is_none() && network.spec.labels.contains_key(PROJECT_LABEL)
 }
 
 fn no_node_error() -> Status {

@@ -1,4 +1,7 @@
-//! Converts the labels of one of ofelia's jobs to the settings of its container.
+//! Converts the labels of one job of ofelia (a cron daemon for Docker) to the settings of its container.
+//!
+//! `JobLabels::take` removes a label from the set of unread labels, and the caller warns about those that
+//! remain. So a `take` whose result is dropped accepts a setting that needs no action.
 
 use std::path::Path;
 
@@ -41,7 +44,8 @@ pub(super) fn parse_run(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, Lab
         return Err(LabelProblem::new(label, "is not supported", hint));
     }
     let mut container = parse_process(labels)?;
-    labels.require("image")?.1.clone_into(&mut container.image);
+    let (_, image) = labels.require("image")?;
+    image.clone_into(&mut container.image);
     let command = labels.take("command").map(parse_command).transpose()?;
     // The command of a service in Swarm replaces the image's entrypoint.
     match labels.kind {
@@ -113,14 +117,17 @@ fn parse_mount(label: &str, text: &str) -> Result<Mount, LabelProblem> {
         propagation: None,
         submounts: Submounts::Included,
     };
-    let kind = match source {
-        _ if !target.starts_with('/') => return Err(invalid()),
-        _ if is_docker_socket(Path::new(source)) => bind(CLUSTER_SOCKET, false),
-        _ if source.starts_with('/') => bind(source, true),
-        _ if source.starts_with(|c: char| c.is_ascii_alphanumeric()) && !source.contains('/') => {
-            MountKind::Volume { name: Some(source.to_owned()), nocopy: false, subpath: None }
-        }
-        _ => return Err(invalid()),
+    if !target.starts_with('/') {
+        return Err(invalid());
+    }
+    let kind = if is_docker_socket(Path::new(source)) {
+        bind(CLUSTER_SOCKET, false)
+    } else if source.starts_with('/') {
+        bind(source, true)
+    } else if source.starts_with(|c: char| c.is_ascii_alphanumeric()) && !source.contains('/') {
+        MountKind::Volume { name: Some(source.to_owned()), nocopy: false, subpath: None }
+    } else {
+        return Err(invalid());
     };
     Ok(Mount { kind, target: target.to_owned(), read_only })
 }
