@@ -53,7 +53,7 @@ impl RegistryApi for RegistryService {
         } else {
             Vec::new()
         };
-        let mut settings = create_registry_settings(&state, hosts.into_iter());
+        let mut settings = create_registry_settings(&state, hosts);
         self.core.vault.decrypt_logins(&state, &mut settings.logins);
         Ok(Response::new(settings))
     }

@@ -44,7 +44,8 @@ pub struct Project {
     pub secrets: IndexMap<String, StoredFile>,
     /// Configs by key, in the order of the files.
     pub configs: IndexMap<String, StoredFile>,
-    /// Env files that SOPS has encrypted. The project has marks for their values.
+    /// Env files that SOPS has encrypted. In the project, marks such as `<encrypted:NAME>` stand for their
+    /// values.
     pub encrypted: crate::EncryptedVariables,
 }
 

@@ -99,7 +99,7 @@ impl Mapping {
     }
 }
 
-/// Implements [`Print`] for a type with an expression that has a printed form itself.
+/// Implements [`Print`] for a type by converting it to a value that already implements the trait.
 macro_rules! print_as {
     ($type:ty, |$value:ident| $form:expr) => {
         impl Print for $type {

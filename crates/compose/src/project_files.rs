@@ -98,7 +98,7 @@ fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSett
     interpolate(&mut node, settings.variables, report, budget);
     let file_settings = FileSettings { dir: settings.dir, variables: settings.variables };
     let Some(root) = node.as_map_mut() else { return Map::new() };
-    // Later steps would only report that a mark is no valid value.
+    // Report misplaced marks of encrypted values now. Later steps would only say that the value is invalid.
     encrypted.reject_visible_marks(root, report);
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for (name, entry) in services.into_iter().flatten() {

@@ -138,8 +138,9 @@ pub(crate) fn check_keys(node: &mut Node, shape: &'static Shape, path: &str, rep
     for (name, entry) in map.iter_mut() {
         match shape.key(name) {
             Some(key) => check_value(&mut entry.value, key.kind, &join_path(path, name), report),
-            // `docker compose config` also prints some keys that are not set. Swarm's `block_volume` is set
-            // by being there.
+            // Unsupported keys with empty values are accepted, because `docker compose config` prints some
+            // keys that are not set. The exception is Swarm's `block_volume`, which takes effect by its mere
+            // presence.
             None if shape.is_known(name) && is_empty_value(&entry.value) && name != "block_volume" => {}
             None => report_unknown_key(name, entry.key_pos, shape, path, report),
         }

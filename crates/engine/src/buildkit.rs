@@ -10,7 +10,7 @@
 //! * `files`, `grants`, `ssh`, `export`: calls to the client, for its files, credentials, secrets and SSH
 //!   agents, and for the result
 //! * `jobs`, `progress`: builds of clients, with their steps; `results`: images that other builds use
-//! * `rendezvous`: lets the connections of a client find each other
+//! * `rendezvous`: matches the separate calls of one client by their ids
 //! * `post_build`: the older form of a build, with a request to `/build`
 
 mod archive;

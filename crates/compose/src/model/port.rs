@@ -29,8 +29,8 @@ pub struct Port {
 pub(crate) fn parse_port_range(text: &str) -> Result<PortRange> {
     let port = |text: &str| {
         // `parse` alone would accept a sign.
-        let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse::<u16>().ok().filter(|_| digits);
+        let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        let number = if has_only_digits { text.parse::<u16>().ok() } else { None };
         number.with_context(|| format!("{text:?} is not a port number from 0 to 65535"))
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));

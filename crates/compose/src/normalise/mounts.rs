@@ -37,6 +37,11 @@ pub(crate) fn expand_short_forms(
             }
         }
     });
+    resolve_bind_sources(items, path, settings, report);
+}
+
+/// Makes the sources of bind mounts absolute, and rejects Windows paths. The mounts are in the long form.
+fn resolve_bind_sources(items: &mut [Node], path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     for (index, item) in items.iter_mut().enumerate() {
         let Some(map) = item.as_map_mut() else { continue };
         if map.get("type").and_then(|entry| entry.value.as_text()) != Some("bind") {

@@ -57,16 +57,12 @@ impl<'a> ShortPort<'a> {
             Some((host_part, target)) => (Some(host_part), target),
             None => (None, rest),
         };
-        let (address, published) =
-            match host_part.map(|host_part| host_part.rsplit_once(':').ok_or(host_part)) {
-                None => (None, None),
-                Some(Ok((address, published))) => {
-                    (Some(address), Some(published).filter(|published| !published.is_empty()))
-                }
-                // Without a second colon, the text is the published port. It is empty if it results from a
-                // variable without a value.
-                Some(Err(published)) => (None, Some(published).filter(|published| !published.is_empty())),
-            };
+        let (address, published) = match host_part.and_then(|host_part| host_part.rsplit_once(':')) {
+            Some((address, published)) => (Some(address), Some(published)),
+            None => (None, host_part),
+        };
+        // The published port is empty in `127.0.0.1::80`, or if it results from a variable without a value.
+        let published = published.filter(|published| !published.is_empty());
         let target = parse_port_range(target)?;
         let published = published.map(parse_port_range).transpose()?;
         let target = target.numbers();

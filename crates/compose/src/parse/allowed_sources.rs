@@ -40,9 +40,9 @@ pub(super) fn parse_allowed_sources(
         }
         _ => {}
     }
-    let rules = match field.as_object().filter(|_| !field.is_empty_mapping()) {
-        Some(mapping) => parse_rules(&field, &mapping, ports, report),
-        None => vec![SourceRule { targets: SourceRule::ALL_PORTS, sources: parse_sources(&field, report) }],
+    let rules = match field.as_object() {
+        Some(mapping) if !field.is_empty_mapping() => parse_rules(&field, &mapping, ports, report),
+        _ => vec![SourceRule { targets: SourceRule::ALL_PORTS, sources: parse_sources(&field, report) }],
     };
     AllowedSources::new(rules).unwrap_or_else(|reason| {
         field.error(report, reason);
@@ -83,7 +83,9 @@ fn parse_sources(field: &Field<'_>, report: &mut Report) -> BTreeSet<AddressRang
     let mut add_source = |item: &Field<'_>, report: &mut Report| match item.raw_text() {
         Some(EVERYBODY) => sources.extend(AddressRange::EVERYBODY),
         _ => match item.parse_non_empty_text(report).map(|text| text.parse::<AddressRange>()) {
-            Some(Ok(range)) => sources.extend([range]),
+            Some(Ok(range)) => {
+                sources.insert(range);
+            }
             Some(Err(reason)) => item.error(report, reason),
             None => {}
         },

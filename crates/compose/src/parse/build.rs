@@ -93,8 +93,9 @@ pub(super) fn parse_build(
     if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
         return field.reject(report, "dockerfile and dockerfile_inline cannot be combined");
     }
-    let remote = object.field("context").filter(|_| build.context.as_deref().is_some_and(is_remote));
-    if let Some(context) = remote {
+    if let Some(context) = object.field("context")
+        && build.context.as_deref().is_some_and(is_remote)
+    {
         context.warn(
             report,
             "is a remote context, so the image is not built",

@@ -1,10 +1,10 @@
-//! Decides which services are done when their program ends with code 0, and which ones run for ever.
+//! Decides whether a service without a restart policy is done when its program exits with code 0.
 //!
-//! A service without a restart policy has another meaning in each of Docker's programs: `docker compose up`
-//! runs it once, and `docker stack deploy` restarts it always. Set-up jobs rely on the first, and servers in
-//! the second kind of file on the latter. The files differ in `deploy`, which only Swarm evaluates
-//! completely. Its section `resources` is common in both kinds, because it also selects GPUs for Compose.
-//! Wharf's own keys say nothing about the kind.
+//! Docker's programs disagree: `docker compose up` runs such a service once, and `docker stack deploy`
+//! (Swarm) always restarts it. Set-up jobs in files for Compose rely on the first behaviour, and servers in
+//! files for Swarm on the second. So this module guesses for which program a project was written: for Swarm
+//! if any service has a key in `deploy`. Two kinds of keys are no evidence: `resources`, which also selects
+//! GPUs for Compose, and Wharf's own `x-wharf-*` keys.
 
 use indexmap::IndexMap;
 use wharf_cluster::model::RestartCondition;

@@ -75,15 +75,17 @@ pub(super) fn parse_cluster_spec(
     if let Some(range) = parse_section(&section, "capacity_range", report) {
         spec.required_bytes = range.parse("required_bytes", report, Field::parse_bytes).unwrap_or_default();
         spec.limit_bytes = range.parse("limit_bytes", report, Field::parse_bytes).unwrap_or_default();
-        if let Some(limit) =
-            range.field("limit_bytes").filter(|_| (1..spec.required_bytes).contains(&spec.limit_bytes))
+        // 0 means no limit.
+        let is_limit_too_small = spec.limit_bytes != 0 && spec.limit_bytes < spec.required_bytes;
+        if let Some(limit) = range.field("limit_bytes")
+            && is_limit_too_small
         {
             limit.error(report, "is less than required_bytes");
         }
     }
     if let Some(places) = parse_section(&section, "accessibility_requirements", report) {
-        spec.requisite = places.parse("requisite", report, parse_places);
-        spec.preferred = places.parse("preferred", report, parse_places);
+        spec.requisite = places.parse("requisite", report, parse_topologies);
+        spec.preferred = places.parse("preferred", report, parse_topologies);
     }
     spec.secrets =
         section.field("secrets").map(|field| parse_secrets(&field, root, report)).unwrap_or_default();
@@ -100,7 +102,7 @@ fn parse_keyword<T: Keyword + Default>(object: &Object<'_>, key: &str, report: &
     object.field(key).and_then(|field| field.parse_choice(report, T::KEYWORDS)).unwrap_or_default()
 }
 
-fn parse_places(field: &Field<'_>, report: &mut Report) -> Vec<Topology> {
+fn parse_topologies(field: &Field<'_>, report: &mut Report) -> Vec<Topology> {
     let items = field.parse_items(report).into_iter();
     items
         .filter_map(|item| Some(item.parse_object(report)?.parse("segments", report, Field::parse_pairs)))

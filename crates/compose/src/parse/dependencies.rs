@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wharf_cluster::model::{Condition, Dependency, Hook};
 
-use super::field::{Field, Object};
+use super::field::Field;
 use super::{command, neighbours, service};
 use crate::model::CONDITIONS;
 use crate::report::{Pos, Report};
@@ -74,8 +74,8 @@ pub(super) fn check_dependencies(
     }
 }
 
-/// Checks the names in the affinities of a service. It waits for the services that it must be near, so they
-/// join its dependencies.
+/// Checks the service names in `x-wharf-affinity`. A service that must be near another one waits until that
+/// service is placed, so the affinity is added to `graph` and can be part of a cycle.
 fn add_neighbours<'a>(
     graph: &mut DependencyGraph<'a>,
     name: &'a str,
@@ -83,7 +83,7 @@ fn add_neighbours<'a>(
     report: &mut Report,
 ) {
     let path = format!("services.{name}.deploy.placement.x-wharf-affinity");
-    for (other, pos, must_be_near) in neighbours::find_neighbours(service) {
+    for neighbours::Neighbour { name: other, pos, must_be_near } in neighbours::find_neighbours(service) {
         if other == name {
             let hint = "to keep its tasks apart, set max_replicas_per_node: 1";
             report.error_hint(pos, format!("{path}: names the service itself"), hint);
@@ -100,13 +100,9 @@ fn add_neighbours<'a>(
 }
 
 fn find_dependencies<'a>(service: &Field<'a>) -> Vec<(&'a str, Pos)> {
-    // Errors were already reported when the value was parsed.
-    let mut ignored_report = Report::default();
-    let object =
-        |field: &Field<'a>, report: &mut Report| -> Option<Object<'a>> { field.parse_object(report) };
-    let Some(service) = object(service, &mut ignored_report) else { return Vec::new() };
-    let field = service.field("depends_on");
-    let Some(entries) = field.and_then(|field| object(&field, &mut ignored_report)) else {
+    // Values of the wrong type were already reported when the service was parsed.
+    let Some(service) = service.as_object() else { return Vec::new() };
+    let Some(entries) = service.field("depends_on").and_then(|field| field.as_object()) else {
         return Vec::new();
     };
     entries.entries().map(|(name, pos, _)| (name, pos)).collect()
@@ -123,35 +119,42 @@ fn is_optional(service: &Field<'_>, name: &str) -> bool {
     find_required() == Some(false)
 }
 
+/// Progress of the search for cycles at a service that it has reached.
+enum Visit {
+    /// The service is on the current path, so reaching it again closes a cycle.
+    OnPath,
+    /// All dependencies of the service were followed.
+    Finished,
+}
+
 /// Returns each cycle once, with the position of the entry that closes it. Searches depth-first, without
 /// recursion.
 fn find_cycles<'a>(graph: &DependencyGraph<'a>) -> Vec<(Vec<&'a str>, Pos)> {
     let mut found = Vec::new();
-    // Visited services. The value is true if all dependencies of the service were followed.
-    let mut visited: BTreeMap<&str, bool> = BTreeMap::new();
+    let mut visited: BTreeMap<&str, Visit> = BTreeMap::new();
     for start in graph.keys() {
         if visited.contains_key(start) {
             continue;
         }
         // Path from the start, with the number of dependencies already followed from each service.
         let mut path: Vec<(&str, usize)> = vec![(start, 0)];
-        visited.insert(start, false);
+        visited.insert(start, Visit::OnPath);
         while let Some((name, followed)) = path.last_mut() {
             let Some((next, pos)) = graph.get(name).and_then(|others| others.get(*followed)).copied() else {
-                visited.insert(name, true);
+                visited.insert(name, Visit::Finished);
                 path.pop();
                 continue;
             };
             *followed += 1;
             match visited.get(next) {
-                Some(true) => {}
-                Some(false) => {
+                Some(Visit::Finished) => {}
+                Some(Visit::OnPath) => {
                     let from = path.iter().position(|(service, _)| *service == next).unwrap_or(0);
                     let cycle = path[from..].iter().map(|(service, _)| *service).chain([next]).collect();
                     found.push((cycle, pos));
                 }
                 None if graph.contains_key(next) => {
-                    visited.insert(next, false);
+                    visited.insert(next, Visit::OnPath);
                     path.push((next, 0));
                 }
                 None => {}

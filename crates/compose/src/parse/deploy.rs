@@ -42,12 +42,14 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
     let parameters = get_field("x-wharf-parameters")
         .map(|field| parse_parameters(&field, mode, job.is_some(), report))
         .unwrap_or_default();
+    // A schedule or parameters turn the service into a job that has runs, whatever its declared mode.
     let has_runs = job.is_some() || !parameters.is_empty();
-    let mode = match job {
-        None if has_runs => DeployMode::ReplicatedJob,
-        None => mode,
-        Some(_) if mode.is_global() => DeployMode::GlobalJob,
-        Some(_) => DeployMode::ReplicatedJob,
+    let mode = if job.is_some() && mode.is_global() {
+        DeployMode::GlobalJob
+    } else if has_runs {
+        DeployMode::ReplicatedJob
+    } else {
+        mode
     };
     let replicas = parse_replicas(get_field("replicas"), service.field("scale"), mode, report);
     let replicas = replicas.map(|replicas| job.as_ref().and_then(|job| job.replicas).unwrap_or(replicas));
@@ -265,11 +267,10 @@ fn parse_placement(field: &Field<'_>, mode: DeployMode, report: &mut Report) -> 
 fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint> {
     let text = field.parse_text(report)?;
     // The value can contain an operator, too, so the first one counts.
-    let found = text
-        .find("==")
-        .map(|position| (position, Comparison::Equal))
+    let operators = [("==", Comparison::Equal), ("!=", Comparison::NotEqual)];
+    let found = operators
         .into_iter()
-        .chain(text.find("!=").map(|position| (position, Comparison::NotEqual)))
+        .filter_map(|(operator, comparison)| Some((text.find(operator)?, comparison)))
         .min_by_key(|(position, _)| *position);
     let Some((position, comparison)) = found else {
         return field.reject_with_hint(
@@ -285,7 +286,8 @@ fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint
         return None;
     }
     let key = parse_node_key(field, key, report)?;
-    // Swarm's managers serve Docker's API, which containers reach from every node of this cluster.
+    // Files for Swarm require a manager node in order to reach Docker's API. Here, containers reach the API
+    // from every node, so that constraint is dropped.
     let is_manager_required = match comparison {
         Comparison::Equal => value.eq_ignore_ascii_case("manager"),
         Comparison::NotEqual => value.eq_ignore_ascii_case("worker"),
@@ -301,7 +303,9 @@ fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint
 /// Parses the node attribute of a constraint or preference. As in Swarm, only the names of labels are
 /// case-sensitive.
 fn parse_node_key(field: &Field<'_>, key: &str, report: &mut Report) -> Option<NodeProperty> {
-    if let Some(property) = key.parse().ok().filter(|_| !key.contains(char::is_whitespace)) {
+    if let Ok(property) = key.parse()
+        && !key.contains(char::is_whitespace)
+    {
         return Some(property);
     }
     let message = format!("{key:?} is not a node attribute");

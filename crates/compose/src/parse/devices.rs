@@ -69,14 +69,16 @@ fn parse_device_request(field: &Field<'_>, report: &mut Report) -> Option<Device
         capabilities: texts("capabilities", report),
         share: object.field("x-wharf-share").and_then(|field| parse_share(&field, report)),
     };
-    if let Some(count) = object.field("count").filter(|_| !request.ids.is_empty()) {
+    if let Some(count) = object.field("count")
+        && !request.ids.is_empty()
+    {
         return count.reject_with_hint(report, "cannot be combined with device_ids", "remove one of them");
     }
     Some(request)
 }
 
-/// Parses a share, and returns its thousandths. It is rounded to the nearest one, so that three times 0.3333
-/// fits.
+/// Parses the fraction of a device that a task requests, and returns it in thousandths. It is rounded to the
+/// nearest thousandth, so that three tasks with 0.3333 fit on one device.
 fn parse_share(field: &Field<'_>, report: &mut Report) -> Option<u16> {
     let thousandths = (field.parse_ratio(report)? * f64::from(WHOLE_DEVICE)).round() as u16;
     if thousandths == 0 {

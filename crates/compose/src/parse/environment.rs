@@ -56,7 +56,14 @@ pub(super) fn read_environment(
             }
         }
     }
-    for (name, value) in &environment {
+    check_values(session, service, &environment);
+    environment
+}
+
+/// Reports the values that a container cannot get: too large ones, those with a NUL character, and marks such
+/// as `<encrypted:NAME>` that belong to no encrypted file of the project.
+fn check_values(session: &mut Session<'_>, service: &Object<'_>, environment: &BTreeMap<String, String>) {
+    for (name, value) in environment {
         if session.encrypted.has_unknown_mark(value) {
             let message =
                 format!("{}.environment: {name:?} has only the mark of an encrypted value", service.path());
@@ -85,7 +92,6 @@ pub(super) fn read_environment(
             "put it into a config or a secret, which the service reads as a file",
         );
     }
-    environment
 }
 
 /// Reads `label_file` and `labels`.

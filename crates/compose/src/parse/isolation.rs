@@ -137,7 +137,7 @@ fn parse_security(session: &mut Session<'_>, field: &Field<'_>, isolation: &mut 
             }
             ("seccomp", path) => {
                 isolation.seccomp = read_seccomp_profile(session, &item, path).unwrap_or_default();
-seccomp_path = Some(path.to_owned());
+                seccomp_path = Some(path.to_owned());
             }
             ("systempaths", "unconfined") => isolation.has_unmasked_paths = true,
             ("apparmor", "") => {
@@ -155,7 +155,7 @@ seccomp_path = Some(path.to_owned());
         }
     }
     // A later option can replace the profile.
-    seccomp_path.filter(|_| matches!(isolation.seccomp, Seccomp::Profile(_)))
+    if matches!(isolation.seccomp, Seccomp::Profile(_)) { seccomp_path } else { None }
 }
 
 fn read_seccomp_profile(session: &mut Session<'_>, item: &Field<'_>, path: &str) -> Option<Seccomp> {

@@ -8,14 +8,24 @@ use crate::report::Report;
 
 /// Parses one route or a list of them, and adds them to the labels of a service.
 pub(super) fn parse_routes(field: &Field<'_>, labels: &mut Labels, report: &mut Report) {
-    let items = if field.is_list() { field.parse_non_empty_items(report) } else { Vec::new() };
-    let single = (!field.is_list() && !field.is_empty_value()).then_some(field);
-    for item in items.iter().chain(single) {
+    let list_items;
+    let items = if field.is_list() {
+        list_items = field.parse_non_empty_items(report);
+        list_items.as_slice()
+    } else if field.is_empty_value() {
+        return;
+    } else {
+        std::slice::from_ref(field)
+    };
+    for item in items {
         let Some(text) = item.parse_text(report) else { continue };
         match check_short_route(text.trim()) {
             Ok(()) => {
                 let label = labels.entry(ROUTE_LABEL.to_owned()).or_default();
-                label.extend([if label.is_empty() { "" } else { "," }, text.trim()]);
+                if !label.is_empty() {
+                    label.push(',');
+                }
+                label.push_str(text.trim());
             }
             Err(cause) => item.error_hint(
                 report,
@@ -37,15 +47,19 @@ pub(super) fn report_warnings(project: &Project, definitions: &[(&str, Field<'_>
     }
 }
 
+/// Reports a warning at its label in `labels` or `deploy.labels`, or else at the service.
 fn report_warning(service: &Field<'_>, warning: LabelProblem, report: &mut Report) {
-    let find_in = |section: &Field<'_>, report: &mut Report| {
-        let labels = section.as_object()?.field("labels")?.as_object()?;
-        labels.field(&warning.label).map(|label| label.warn(report, &warning.message, &warning.hint))
-    };
     let deploy = service.as_object().and_then(|service| service.field("deploy"));
-    // The label may be missing, or come from a `label_file`.
-    if find_in(service, report).or_else(|| find_in(&deploy?, report)).is_none() {
-        let message = format!("label {} {}", warning.label, warning.message);
-        service.warn(report, &message, warning.hint);
+    match find_label(service, &warning.label).or_else(|| find_label(&deploy?, &warning.label)) {
+        Some(label) => label.warn(report, &warning.message, &warning.hint),
+        // The label is missing, or comes from a `label_file`.
+        None => {
+            let message = format!("label {} {}", warning.label, warning.message);
+            service.warn(report, &message, warning.hint);
+        }
     }
+}
+
+fn find_label<'a>(section: &Field<'a>, name: &str) -> Option<Field<'a>> {
+    section.as_object()?.field("labels")?.as_object()?.field(name)
 }

@@ -11,11 +11,8 @@ use crate::schema::find_similar;
 pub(super) fn parse_logging(field: &Field<'_>, report: &mut Report) -> Option<Logging> {
     let object = field.parse_object(report)?;
     let driver = match object.field("driver") {
-        Some(field) => match parse_driver(&field, report) {
-            Some(driver) => Some(driver),
-            // The options of an unknown driver have no known meaning.
-            None => return None,
-        },
+        // With an unknown driver, the whole section is dropped, because its options have no known meaning.
+        Some(field) => Some(parse_driver(&field, report)?),
         None => None,
     };
     let mut logging = Logging { driver, ..Logging::default() };
@@ -24,7 +21,7 @@ pub(super) fn parse_logging(field: &Field<'_>, report: &mut Report) -> Option<Lo
     for (name, _, field) in options.entries() {
         if let Err(Problem { reason, hint }) = log_options::check_name(driver, name) {
             field.error_hint(report, reason, hint);
-        } else if log_options::is_ignored(driver, name) || has_no_place(driver, name) {
+        } else if log_options::is_ignored(driver, name) || is_unused_by_format(driver, name) {
             field.warn(report, "has no effect", "remove it");
         } else if let Some(field) = options.field(name) {
             set_option(&mut logging, name, &field, report);
@@ -39,9 +36,9 @@ pub(super) fn parse_logging(field: &Field<'_>, report: &mut Report) -> Option<Lo
     Some(logging)
 }
 
-/// Returns whether an option adds fields to log lines, although the driver's format has no place for them. If
-/// it were kept, a change of it would replace tasks for nothing.
-fn has_no_place(driver: Option<LogDriver>, name: &str) -> bool {
+/// Returns whether an option adds fields to log lines that the driver's format does not have. Such an option
+/// is dropped, because changing it would otherwise replace the tasks without any effect.
+fn is_unused_by_format(driver: Option<LogDriver>, name: &str) -> bool {
     let selects_fields = ["env", "env-regex", "labels", "labels-regex"].contains(&name);
     match driver {
         Some(LogDriver::Local) => selects_fields || name == "tag",

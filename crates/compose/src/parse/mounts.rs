@@ -186,8 +186,9 @@ fn parse_bind(
     let option = |key: &str| options.as_ref().and_then(|options| options.field(key));
     let recursive = option("recursive");
     let submounts = recursive.as_ref().and_then(|field| field.parse_choice(report, Submounts::KEYWORDS));
-    if let (false, Some(Submounts::Writable | Submounts::ReadOnly), Some(field)) =
-        (read_only, submounts, &recursive)
+    if let Some(field) = &recursive
+        && matches!(submounts, Some(Submounts::Writable | Submounts::ReadOnly))
+        && !read_only
     {
         field.error(report, "only applies to a mount with read_only: true");
     }
@@ -252,13 +253,14 @@ fn parse_tmpfs_mount(
 /// as in YAML and Compose.
 pub(super) fn parse_mode(field: &Field<'_>, report: &mut Report) -> Option<u32> {
     let text = field.parse_text(report)?;
-    let is_plain = text.len() > 1 && !text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
+    let looks_decimal =
+        text.len() > 1 && !text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
     let octal = u32::from_str_radix(&text, 8).ok().filter(|mode| MODE_RANGE.contains(&i64::from(*mode)));
-    if is_plain && field.is_quoted() && octal.is_some() {
+    if looks_decimal && field.is_quoted() && octal.is_some() {
         return octal;
     }
     let mode = field.parse_integer(report, MODE_RANGE).and_then(|mode| u32::try_from(mode).ok())?;
-    if is_plain {
+    if looks_decimal {
         let hint = match octal {
             Some(_) => {
                 format!("write 0{text} to use these digits as the mode, or 0{mode:o} to keep the value")
@@ -279,8 +281,8 @@ fn parse_target(field: &Field<'_>, report: &mut Report) -> Option<String> {
     }
 }
 
-/// Checks that a path in the container can be a mount point. Only paths of `volumes` have no `.` and `..` any
-/// more.
+/// Checks that a path in the container can be a mount point. It rejects `..`, which only the targets in
+/// `volumes` may contain, because these are cleaned before the check.
 pub(super) fn check_target(path: &str) -> Result<()> {
     ensure!(path.starts_with('/'), "the target {path:?} is not an absolute path");
     if path.split('/').any(|part| part == "..") || path.contains('\0') {

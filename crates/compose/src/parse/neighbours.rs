@@ -9,7 +9,8 @@ use crate::report::{Pos, Report};
 
 const AFFINITY_KEY: &str = "x-wharf-affinity";
 
-/// Parses the priority in the section `deploy`: the key, or else the label that also passes Docker's clients.
+/// Parses the priority in the section `deploy`: `placement.x-wharf-priority`, or else the equivalent label,
+/// which can also be set through Docker's clients.
 pub(super) fn parse_priority(deploy: &Object<'_>, report: &mut Report) -> Option<i32> {
     let find = |section: &str, key: &str| deploy.field(section)?.as_object()?.field(key);
     let field = find("placement", "x-wharf-priority").or_else(|| find("labels", PRIORITY_LABEL))?;
@@ -60,9 +61,16 @@ fn parse_affinity(field: &Field<'_>, report: &mut Report) -> Option<Affinity> {
     Some(Affinity::new(distance, &name.parse_non_empty_text(report)?, required))
 }
 
-/// Returns the services of the same file that the affinities of a service name, each with its position and
-/// with whether the service must be near it.
-pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<(&'a str, Pos, bool)> {
+/// Service of the same project that an affinity names.
+pub(super) struct Neighbour<'a> {
+    pub(super) name: &'a str,
+    pub(super) pos: Pos,
+    /// True for a required `near`.
+    pub(super) must_be_near: bool,
+}
+
+/// Returns the services of the same project that the affinities of a service name.
+pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<Neighbour<'a>> {
     // Errors were already reported when the value was parsed.
     let report = &mut Report::default();
     let find_list = || {
@@ -82,7 +90,13 @@ pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<(&'a str, Pos, boo
         let Some(name) = item.as_object().and_then(|object| object.field(affinity.distance.keyword())) else {
             continue;
         };
-        found.extend(name.raw_text().map(|text| (text, name.pos(), affinity.requires(Distance::Near))));
+        if let Some(text) = name.raw_text() {
+            found.push(Neighbour {
+                name: text,
+                pos: name.pos(),
+                must_be_near: affinity.requires(Distance::Near),
+            });
+        }
     }
     found
 }

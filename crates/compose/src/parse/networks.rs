@@ -101,8 +101,14 @@ fn parse_network(object: &Object<'_>, key: &str, name: String, report: &mut Repo
             _ => network.driver = field.parse_choice(report, NetworkDriver::KEYWORDS).unwrap_or_default(),
         }
     }
+    parse_driver_settings(object, &mut network, report);
+    DeclaredNetwork::Network(network)
+}
+
+/// Parses `driver_opts`, and reports the settings that the network's driver does not support.
+fn parse_driver_settings(object: &Object<'_>, network: &mut Network, report: &mut Report) {
     if let Some(field) = object.field("driver_opts") {
-        parse_driver_opts(&field, &mut network, report);
+        parse_driver_opts(&field, network, report);
         if network.encrypted && network.driver != NetworkDriver::Overlay {
             field.error(report, "only overlay networks can be encrypted");
         }
@@ -117,12 +123,13 @@ fn parse_network(object: &Object<'_>, key: &str, name: String, report: &mut Repo
     }
     if network.driver == NetworkDriver::Cni {
         for (key, is_set) in [("internal", network.internal), ("enable_ipv6", network.enable_ipv6)] {
-            if let Some(field) = object.field(key).filter(|_| is_set) {
+            if let Some(field) = object.field(key)
+                && is_set
+            {
                 field.error(report, "with driver: cni, the CNI configuration list on the nodes sets this");
             }
         }
     }
-    DeclaredNetwork::Network(network)
 }
 
 fn parse_driver_opts(field: &Field<'_>, network: &mut Network, report: &mut Report) {
@@ -191,7 +198,9 @@ fn parse_ipam(ipam: &Field<'_>, report: &mut Report) -> Ipam {
             // An invalid subnet was reported already.
             let is_missing = config.field("subnet").is_none();
             for key in ["ip_range", "gateway"] {
-                if let Some(field) = config.field(key).filter(|_| is_missing) {
+                if let Some(field) = config.field(key)
+                    && is_missing
+                {
                     field.error_hint(
                         report,
                         "requires a subnet",

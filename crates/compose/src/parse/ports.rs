@@ -73,10 +73,20 @@ fn parse_port(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Opt
         return item.reject(report, "the key target is missing");
     };
     let target = target.parse_integer(report, 1..=65_535).and_then(|number| u16::try_from(number).ok());
-    let published = object.field("published").map(|field| parse_published(&field, report));
-    let protocol = object.field("protocol").map(|field| parse_protocol(&field, report));
-    let host_ip =
-        object.field("host_ip").map(|field| parse_host_ip(&field, report)).unwrap_or(Some(Binding::Any));
+    // All keys are parsed before the first `?`, so that each error is reported. `None` means that the port is
+    // left out.
+    let published = match object.field("published") {
+        Some(field) => parse_published(&field, report),
+        None => Some(Binding::Any),
+    };
+    let protocol = match object.field("protocol") {
+        Some(field) => parse_protocol(&field, report),
+        None => Some(Protocol::Tcp),
+    };
+    let host_ip = match object.field("host_ip") {
+        Some(field) => parse_host_ip(&field, report),
+        None => Some(Binding::Any),
+    };
     if let Some(Binding::Only(IpAddr::V6(address))) = host_ip {
         let path = item.path();
         if address.is_loopback() {
@@ -95,8 +105,8 @@ fn parse_port(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Opt
         mode: mode?,
         host_ip: host_ip?.into_option(),
         target: target?,
-        published: published.unwrap_or(Some(Binding::Any))?.into_option(),
-        protocol: protocol.unwrap_or(Some(Protocol::Tcp))?,
+        published: published?.into_option(),
+        protocol: protocol?,
     })
 }
 

@@ -1,5 +1,9 @@
 //! Converts scalars without quotes to text, where a key accepts strings, numbers and booleans, such as in
 //! `environment`.
+//!
+//! Docker Compose parses such a number and prints it again, so `1.10` becomes `1.1` and `0x10` becomes `16`.
+//! Wharf keeps the text as written. The `format_*` functions imitate Docker Compose only so that the caller
+//! can warn about the difference.
 
 use crate::tree::is_bool;
 

@@ -1,4 +1,4 @@
-//! Parses `deploy.x-wharf-scale`: how the number of tasks follows the load.
+//! Parses `deploy.x-wharf-scale`: the settings for autoscaling a service.
 
 use wharf_cluster::model::{Reservation, Resources, ScalePolicy};
 
@@ -30,6 +30,7 @@ pub(super) fn parse_scale(
         None if policy.min == 0 => {}
         None => return field.reject(report, "the key max is missing"),
     }
+    // A percentage refers to the reservation, or to the limit if there is no reservation.
     let find_base = |amount: fn(Reservation) -> u64| {
         [resources.reservations, resources.limits].into_iter().map(amount).find(|base| *base > 0)
     };

@@ -99,6 +99,10 @@ pub(super) fn parse_times(
     }
     let Err(error) = Timetable::parse(&schedule) else { return Some(schedule) };
     let (message, hint) = describe_error(&schedule, &error);
-    zone.filter(|_| error == ScheduleError::TimeZone).unwrap_or(cron).error_hint(report, message, hint);
+    let faulty_field = match zone {
+        Some(zone) if error == ScheduleError::TimeZone => zone,
+        _ => cron,
+    };
+    faulty_field.error_hint(report, message, hint);
     None
 }

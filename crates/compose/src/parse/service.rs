@@ -63,21 +63,8 @@ pub(super) fn parse_service(
             field.warn(report, "has no effect", hint);
         }
     }
-    // Settings of a namespace belong to the service that creates the namespace.
-    let mut ignored: Vec<&str> = Vec::new();
-    if let NetworkMode::Service(other) = &network {
-        ignored.extend(NETWORK_KEYS);
-        let hint = format!("set it on {other:?}, whose network this service shares");
-        for field in NETWORK_KEYS.iter().filter_map(|key| get_field(key)) {
-            field.warn(report, "has no effect", hint.as_str());
-        }
-    } else if container.isolation.host_uts {
-        ignored.extend(["domainname", "hostname"]);
-        for field in ["domainname", "hostname"].iter().filter_map(|key| get_field(key)) {
-            field.warn(report, "has no effect", "with uts: host, containers use the name of the node");
-        }
-    }
-    let get_effective_field = |key: &str| get_field(key).filter(|_| !ignored.contains(&key));
+    let overridden_keys = report_overridden_keys(&object, &network, &container, report);
+    let get_effective_field = |key: &str| if overridden_keys.contains(&key) { None } else { get_field(key) };
     let tmpfs =
         get_field("tmpfs").map(|field| mounts::parse_tmpfs(&field, report, &mut targets)).unwrap_or_default();
     let volumes = get_field("volumes")
@@ -133,6 +120,28 @@ pub(super) fn parse_service(
         volumes,
         local_traffic: object.parse("x-wharf-traffic", report, parse_traffic),
     })
+}
+
+/// Warns about the keys that have no effect because the service uses the network namespace of another
+/// service, or the UTS namespace of the node. Only the creator of a namespace can configure it. Returns all
+/// such keys.
+fn report_overridden_keys(
+    service: &Object<'_>,
+    network: &NetworkMode,
+    container: &ContainerSpec,
+    report: &mut Report,
+) -> &'static [&'static str] {
+    let (keys, hint): (&[&str], String) = if let NetworkMode::Service(other) = network {
+        (&NETWORK_KEYS, format!("set it on {other:?}, whose network this service shares"))
+    } else if container.isolation.host_uts {
+        (&["domainname", "hostname"], "with uts: host, containers use the name of the node".to_owned())
+    } else {
+        return &[];
+    };
+    for field in keys.iter().filter_map(|key| service.field(key)) {
+        field.warn(report, "has no effect", hint.as_str());
+    }
+    keys
 }
 
 /// Parses the program of a service's containers, and the conditions under which it runs.
@@ -228,11 +237,10 @@ fn parse_platform(field: &Field<'_>, report: &mut Report) -> Option<String> {
     let is_valid = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
     };
-    if os != "linux"
-        || !architecture.is_none_or(is_valid)
-        || !parts.next().is_none_or(is_valid)
-        || parts.next().is_some()
-    {
+    let variant = parts.next();
+    let is_well_formed =
+        architecture.is_none_or(is_valid) && variant.is_none_or(is_valid) && parts.next().is_none();
+    if os != "linux" || !is_well_formed {
         let hint = "write linux/amd64 or linux/arm64, for example";
         return field.reject_with_hint(report, format_args!("{text:?} is not a supported platform"), hint);
     }

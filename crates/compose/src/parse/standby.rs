@@ -1,4 +1,4 @@
-//! Parses the settings for the standby of a volume: `x-wharf-standby`.
+//! Parses `x-wharf-standby`: the settings for keeping a copy of a volume on a second node.
 
 use wharf_cluster::expand::has_placeholder;
 use wharf_cluster::model::{SIZE_OPTION, StandbyPolicy};

@@ -69,8 +69,8 @@ fn parse_file(
 ) -> Option<StoredFile> {
     let external = object.field("external").map(|field| parse_external(&field, report)).unwrap_or_default();
     // `raw_field` also returns an empty text, which is valid as `content`.
-    let given = ["file", "environment", "content"].map(|name| object.raw_field(name));
-    let mut origins = given.iter().flatten();
+    let content_sources = ["file", "environment", "content"].map(|name| object.raw_field(name));
+    let mut origins = content_sources.iter().flatten();
     let first = origins.next();
     let second = origins.next();
     if let Some(second) = second {
@@ -85,7 +85,7 @@ fn parse_file(
             let hint = "set file, environment, content or external: true";
             return field.reject_with_hint(report, "the content is missing", hint);
         }
-        (false, Some(_)) => parse_content_source(&given, variables, report)?,
+        (false, Some(_)) => parse_content_source(&content_sources, variables, report)?,
     };
     // The size of a `file` is checked when the client reads it.
     if let Origin::Environment { value: text, .. } | Origin::Content(text) = &origin
@@ -111,8 +111,9 @@ fn parse_file(
     Some(StoredFile { name, origin, labels })
 }
 
-/// Returns the default name of a secret or config. Wharf chooses the name of a preview, so it also shortens
-/// the names within it.
+/// Returns the default name of a secret or config, `PROJECT_KEY`. If that is too long in a preview (a
+/// temporary copy of a stack), the key is shortened: Wharf has chosen the preview's name, so the user could
+/// not avoid the error.
 fn name_in_project(project: &str, key: &str) -> String {
     let name = format!("{project}_{key}");
     if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
@@ -121,6 +122,7 @@ fn name_in_project(project: &str, key: &str) -> String {
     // FNV-1a keeps keys with the same beginning apart.
     let hash =
         key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    // Of the 63 characters of a name, the underscore takes 1 and the hash takes 8.
     let kept = 54_usize.saturating_sub(project.len());
     format!("{project}_{key:.kept$}{hash:08x}")
 }
