@@ -1,4 +1,6 @@
-//! State that all requests of an endpoint share.
+//! `Engine` is one endpoint of Docker's API: the socket of a node, or the endpoint of the whole cluster
+//! (`Scope`). All request handlers get it. It holds the connection to Wharf's control API, into whose calls
+//! the handlers translate the requests, and the state that outlives a request, such as events and builds.
 
 use std::{ops::Deref, sync::Arc};
 

@@ -1,5 +1,9 @@
 //! Events of the Docker Engine API (`GET /events`): what happens to containers, images, networks and volumes.
-//! The latest ones are kept, so that clients can ask for past events.
+//!
+//! Events have two sources. `watch` follows the cluster's objects, and `changes` derives events such as
+//! `start` and `die` from their changes. Request handlers publish the events that leave no trace in the
+//! cluster, such as `exec_start`. `stops` orders the events of both sources when a client stops a container.
+//! The latest events are kept, so that clients can ask for past ones.
 
 mod changes;
 mod stops;
@@ -200,10 +204,12 @@ impl Event {
         let is_named = |filter: &str, kind: Kind| {
             // As in Docker, the beginning of a name is enough: `web` also selects `web-1`.
             let name = self.attributes.get("name").map_or("", String::as_str);
-            let mut wanted = filters.values(filter).map(|value| value.trim_start_matches('/'));
-            !filters.contains(filter)
-                || (self.kind == kind
-                    && wanted.any(|wanted| self.id.starts_with(wanted) || name.starts_with(wanted)))
+            if !filters.contains(filter) {
+                return true;
+            }
+            let mut prefixes = filters.values(filter).map(|value| value.trim_start_matches('/'));
+            self.kind == kind
+                && prefixes.any(|prefix| self.id.starts_with(prefix) || name.starts_with(prefix))
         };
         let has_image = || {
             let attribute = if self.kind == Kind::Image { "name" } else { "image" };

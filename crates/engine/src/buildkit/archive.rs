@@ -1,4 +1,6 @@
-//! Encodes and sends what a node receives during a build, such as tar archives of the client's files.
+//! Encodes and sends the input of a build to the node that runs it. BuildKit's clients send each file as a
+//! `Stat` and its content, but the node expects a tar archive. `TarHeaders` converts the `Stat`s to tar
+//! headers, and `NodeInput` cuts the resulting stream into frames.
 
 use std::{io, mem};
 

@@ -1,4 +1,11 @@
-//! Builds an image on a node, with the files, credentials, secrets and SSH agents of the client.
+//! Runs one build of a BuildKit client (`docker build`) on a node. The engine mediates between the two:
+//!
+//! 1. It waits for the images of other builds that this build uses as contexts.
+//! 2. It reads the Dockerfile and `.dockerignore` from the client, and starts the build on the node.
+//! 3. It sends the build contexts from the client to the node.
+//! 4. While the node builds, it reports progress, and fetches the credentials, secrets and SSH agents that
+//!    the node requests from the client.
+//! 5. It sends the result to the client, or pushes the image, if the client has asked for that.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -198,6 +205,8 @@ impl ClientFiles<'_> {
             names.push("dockerfile".to_owned());
         }
         let loading = async {
+            // Fetch both files in one transfer. `texts` has one entry for the Dockerfile and one for its
+            // ignore file.
             let only = [names.clone(), vec![ignore_name.clone()]].concat();
             let selection = Selection { directory: &directory.name, only: &only, ..Selection::default() };
             let transfer = Transfer::start(&self.client_of(directory).await?, &selection).await?;

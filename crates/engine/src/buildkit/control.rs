@@ -1,5 +1,9 @@
-//! BuildKit's gRPC service `Control`. With it, `docker build` starts a build, follows its progress, and
-//! learns what the builder supports.
+//! BuildKit's gRPC service `Control`. With it, `docker build` starts a build (`solve`), follows its progress
+//! (`status`), and learns what the builder supports (`list_workers`, `info`).
+//!
+//! `solve` has two forms. Either the request contains the options for the frontend, the part of BuildKit that
+//! reads Dockerfiles. Or it names no frontend and waits, while the client passes the options in separate
+//! calls to the service in `frontend`.
 
 use std::{pin::Pin, sync::Arc};
 

@@ -1,4 +1,13 @@
-//! Sends the result of a build to the client, as an archive or as a directory.
+//! Sends the result of a build to the client (`docker build --output`). The node produces a tar archive. The
+//! client gets it either unchanged, or as a directory. For a directory, the archive is unpacked on the fly
+//! into BuildKit's file transfer protocol:
+//!
+//! ```text
+//! engine -> client   Stat        describes a file; an empty Stat ends the list
+//! client -> engine   Request     asks for the content of a regular file
+//! engine -> client   Data ...    the content; an empty packet ends it
+//! client -> engine   Finish      at the end; the engine confirms with Finish
+//! ```
 
 use std::io::{self, Read};
 

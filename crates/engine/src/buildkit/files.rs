@@ -1,5 +1,14 @@
-//! Receives directories of a client, such as the build context. The client lists the files, and then sends
-//! the contents that are requested.
+//! Receives directories of a client, such as the build context, with BuildKit's file transfer protocol:
+//!
+//! ```text
+//! client -> engine   Stat ...    lists all files; an empty Stat ends the list
+//! engine -> client   Request     asks for the content of a file, by its position in the list
+//! client -> engine   Data ...    the content; an empty packet ends it
+//! engine -> client   Finish      at the end; the client confirms with Finish
+//! ```
+//!
+//! The contents of several files are requested ahead, and their packets may be interleaved. `Transfer`
+//! buffers them, so that its caller can read one file after the other.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -235,8 +244,10 @@ impl Transfer {
     async fn receive_part(&mut self) -> Result<(), ApiError> {
         let packet = next_packet(&mut self.packets).await?;
         let position = usize::try_from(packet.id).map_err(|_| unexpected_packet())?;
-        let file = self.files.get(position).filter(|_| packet.kind() == Kind::Data);
-        let (Some(file), Some(content)) = (file, self.contents.get_mut(&position)) else {
+        if packet.kind() != Kind::Data {
+            return Err(unexpected_packet());
+        }
+        let (Some(file), Some(content)) = (self.files.get(position), self.contents.get_mut(&position)) else {
             return Err(unexpected_packet());
         };
         content.size += packet.data.len() as u64;

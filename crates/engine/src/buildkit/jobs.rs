@@ -1,5 +1,14 @@
-//! Builds of clients such as `buildx`. A client starts a build with one call, requests its progress with a
-//! second one, and often calls the frontend, the part of BuildKit that reads Dockerfiles, with further ones.
+//! State that the calls for one build share. A client such as `buildx` uses several concurrent gRPC calls,
+//! which find their `Job` by the id of the build:
+//!
+//! * `Control.Solve` registers the job (`ActiveJob`), runs the build and returns its result.
+//! * `Control.Status` streams the progress.
+//! * Optionally, the client calls the frontend (the part of BuildKit that reads Dockerfiles) with the build's
+//!   options, and then selects one of these calls. `Solve` waits for the selection, and executes only the
+//!   selected call.
+//!
+//! A build can use the image of another build as a build context. It then waits for that job with
+//! `wait_for_image`.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! Uses of a built image that clients can request.
+//! Parses what a client wants done with the result of a build (`--output`, BuildKit's "exporters") and with
+//! its cache (`--cache-to`).
 
 use wharf_proto::v1::BuildOutput;
 
@@ -99,13 +100,15 @@ impl CacheExport {
             [export] => *export,
             _ => return Err(ApiError::unsupported("Wharf exports the cache of a build to one image")),
         };
-        let image =
-            export.attributes.get("ref").filter(|_| export.r#type == "registry").ok_or_else(|| {
-                ApiError::unsupported(format!(
+        let image = match export.attributes.get("ref") {
+            Some(image) if export.r#type == "registry" => image,
+            _ => {
+                return Err(ApiError::unsupported(format!(
                     "Wharf cannot export caches of type {}: use type=registry,ref=IMAGE",
                     export.r#type
-                ))
-            })?;
+                )));
+            }
+        };
         // As in BuildKit, the default is `min`.
         let is_minimal = export.attributes.get("mode").is_none_or(|mode| mode != "max");
         Ok(CacheExport { image: image.clone(), is_minimal })

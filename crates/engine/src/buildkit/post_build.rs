@@ -1,5 +1,10 @@
-//! `POST /build?version=2`: builds of `docker` 20.10 with BuildKit. The client offers its files in a session,
-//! but sends the options as for the classic builder, and gets the progress in the response.
+//! `POST /build?version=2`: builds of `docker` 20.10 with BuildKit. The client sends the options as for the
+//! classic builder, and gets the progress in the response. The parameter `remote` says where the files are:
+//!
+//! * `client-session`: the client offers them in its BuildKit session.
+//! * `upload-request`: the client sends an archive in a second `POST /build`, with
+//!   `buildid=upload-request:ID`. That request stays open until the build has ended.
+//! * absent: the body of this request is the archive.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -81,7 +86,7 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
     let is_quiet = call.flag("q");
     let job = ActiveJob::start(engine, &id)?;
     let progress = job.progress.messages().map(|message| encode_progress(&message));
-    let (mut result, last) = oneshot::channel();
+    let (mut result, final_messages) = oneshot::channel();
     let engine = engine.clone();
     tokio::spawn(async move {
         let built = tokio::select! {
@@ -96,8 +101,9 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
         // Fails only if the client has disconnected.
         let _ = result.send(last_messages(built, is_quiet));
     });
-    let last = stream::once(async move { last.await.unwrap_or_default() }).flat_map(stream::iter);
-    Ok(reply::json_stream(progress.chain(last)))
+    let final_messages =
+        stream::once(async move { final_messages.await.unwrap_or_default() }).flat_map(stream::iter);
+    Ok(reply::json_stream(progress.chain(final_messages)))
 }
 
 /// Cancels a build. The client does so before it disconnects.
@@ -112,17 +118,20 @@ pub(crate) async fn cancel_by_post(engine: &Arc<Engine>, call: &Call) -> Reply {
 /// Offers the body of a request to a build, and responds when the build has used it.
 async fn receive_upload(engine: &Arc<Engine>, id: &str, body: Body) -> Reply {
     /// Removes the archive if the client disconnects.
-    struct Registration<'a>(&'a Engine, &'a str);
+    struct Registration<'a> {
+        engine: &'a Engine,
+        id: &'a str,
+    }
     impl Drop for Registration<'_> {
         fn drop(&mut self) {
-            self.0.buildkit.uploads.remove(self.1);
+            self.engine.buildkit.uploads.remove(self.id);
         }
     }
     let (upload_in_use, used) = oneshot::channel();
     if !engine.buildkit.uploads.insert(id, Arc::new(Mutex::new(Some((body, upload_in_use))))) {
         return Err(ApiError::conflict(format!("build {id} has an archive already")));
     }
-    let _registration = Registration(engine, id);
+    let _registration = Registration { engine, id };
     // The sender is dropped without a message.
     let _ = used.await;
     Ok(reply::empty(StatusCode::OK))

@@ -67,9 +67,9 @@ fn last_part(path: &str) -> &str {
     }
 }
 
-/// Returns the name for a copied directory that has no name in its path, or an empty name for other paths.
-/// Clients of Docker expect it: to copy `/`, `/etc/.` or `/etc/./` to a new directory, they replace the `/`
-/// or `.` at the start of all names.
+/// Returns the name of the archive's top directory if `path` does not end in a name: `.` for `/etc/.`, and
+/// `/` for the root. Returns an empty string for other paths. Docker's clients depend on this: to copy such a
+/// path into a new directory, they replace the `/` or `.` at the start of all names in the archive.
 fn choose_archive_name(path: &str) -> &'static str {
     if last_part(path) == "." {
         return ".";
@@ -104,8 +104,8 @@ pub(crate) fn stream_output(session: Session) -> Response {
 
 async fn copy_in(engine: &Engine, container: &Container, path: &str, mut call: Call) -> Reply {
     // With this flag, the files belong to the user of the container's program.
-    let user =
-        container.definition().filter(|_| call.flag("copyUIDGID")).map(|definition| definition.config.user);
+    let definition = if call.flag("copyUIDGID") { container.definition() } else { None };
+    let user = definition.map(|definition| definition.config.user);
     let request = CopyIn {
         path: Bytes::copy_from_slice(path.as_bytes()),
         keep_owners: true,
@@ -170,10 +170,13 @@ pub(crate) fn go_mode(mode: u32) -> u32 {
     };
     // Setuid, setgid and sticky bit.
     let special = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
-    special
-        .into_iter()
-        .filter(|(bit, _)| mode & bit != 0)
-        .fold(kind | (mode & 0o777), |all, (_, bit)| all | bit)
+    let mut converted = kind | (mode & 0o777);
+    for (unix_bit, go_bit) in special {
+        if mode & unix_bit != 0 {
+            converted |= go_bit;
+        }
+    }
+    converted
 }
 
 #[cfg(test)]

@@ -1,5 +1,11 @@
-//! Containers as clients of Docker see them. Each container is a task of the cluster. Containers that clients
-//! create exist until they are removed; the tasks of services appear as in a swarm.
+//! Presents a task of the cluster as a Docker container. There are three kinds:
+//!
+//! * A standalone container was created through Docker's API. It exists until it is removed, and can be
+//!   started again.
+//! * A container of `wharf run` ends with its program.
+//! * A task of a service has the name and the labels that it would have in Docker Swarm.
+//!
+//! The first two kinds are stored as services with a single task, in the stack `run`.
 
 use std::{
     collections::BTreeMap,

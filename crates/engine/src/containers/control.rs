@@ -30,7 +30,8 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Messages with which a node tells the state of a container, where it does not follow from the request.
+/// Messages in a node's reply that report the container's state: after a start, that it was running already,
+/// and after a stop, that it is not running.
 const RUNNING: &str = "running";
 const EXITED: &str = "exited";
 /// Exit codes of programs that cannot be executed, or do not exist.
@@ -156,30 +157,49 @@ fn parse_stop_options(call: &Call) -> Result<StopContainer, ApiError> {
 
 /// Returns the signal that asks a container's program to stop.
 fn find_stop_signal(container: &Container, options: &StopContainer) -> i32 {
-    let own = || container.spec().stop_signal.as_deref().and_then(|name| parse_signal(name).ok());
-    Some(options.signal).filter(|signal| *signal != 0).or_else(own).unwrap_or(signal::TERM)
+    if options.signal != 0 {
+        return options.signal;
+    }
+    let configured = container.spec().stop_signal.as_deref().and_then(|name| parse_signal(name).ok());
+    configured.unwrap_or(signal::TERM)
 }
 
 /// Stops the program of a container that is not standalone. If it belongs to a service, the cluster replaces
 /// it.
 async fn stop_task(engine: &Engine, container: &Container, options: &StopContainer) -> Result<(), ApiError> {
     let signal = if options.signal == 0 { signal::TERM } else { options.signal };
-    let grace_period = container.spec().stop_grace_period;
-    // A negative value means that there is no limit, which is `None` here.
-    let timeout = options.timeout.map_or(Some(grace_period), |timeout| u64::try_from(timeout).ok());
-    let exit = || wait::wait_for_state(engine, container.task_id(), |now| !now.is_running());
-    let stop = Some(options.clone());
-    let ended = engine.act(&container.task.id, What::Kill(Kill { signal, stop })).await?;
+    let request = Kill { signal, stop: Some(options.clone()) };
+    let ended = engine.act(&container.task.id, What::Kill(request)).await?;
     if ended.message == EXITED {
-        return exit().await;
+        return wait_for_exit(engine, container).await;
     }
-    // The node has an older version, which has only sent the signal.
-    let Some(timeout) = timeout else { return exit().await };
-    if let Ok(result) = tokio::time::timeout(Duration::from_millis(timeout), exit()).await {
+    finish_stop_for_old_agent(engine, container, options).await
+}
+
+/// Completes a stop on a node whose older agent has only sent the signal: waits for the grace period, and
+/// then kills the program.
+async fn finish_stop_for_old_agent(
+    engine: &Engine,
+    container: &Container,
+    options: &StopContainer,
+) -> Result<(), ApiError> {
+    let timeout = match options.timeout.map(u64::try_from) {
+        None => container.spec().stop_grace_period,
+        Some(Ok(timeout)) => timeout,
+        // A negative value means that there is no limit.
+        Some(Err(_)) => return wait_for_exit(engine, container).await,
+    };
+    if let Ok(result) =
+        tokio::time::timeout(Duration::from_millis(timeout), wait_for_exit(engine, container)).await
+    {
         return result;
     }
     engine.act(&container.task.id, What::Kill(Kill { signal: signal::KILL, stop: None })).await?;
-    exit().await
+    wait_for_exit(engine, container).await
+}
+
+async fn wait_for_exit(engine: &Engine, container: &Container) -> Result<(), ApiError> {
+    wait::wait_for_state(engine, container.task_id(), |now| !now.is_running()).await
 }
 
 pub(super) async fn kill(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {

@@ -37,14 +37,15 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     check_platform(&config.image, &image, call.param("platform"))?;
     let mut defaults = read_image_config(&image);
     if engine.scope == Scope::Cluster {
-        // These labels decide who may enter the container and whose requests it gets, which must not be the
-        // choice of the image's author.
+        // Stack labels decide who may access the container, and route labels which HTTP requests it receives.
+        // The image's author must not control either.
         defaults.labels.retain(|label, _| !STACK_LABELS.contains(&label.as_str()) && !is_route_label(label));
     }
     add_image_settings(&mut config, defaults);
     let created = create_from_image(engine, name, config, request, image).await;
     let (container, warnings) = created.map_err(|error| match error.status {
-        // Clients pull the image after each 404, also if a network or another container is missing.
+        // Clients would answer a 404 by pulling the image, although a network or another container is
+        // missing.
         StatusCode::NOT_FOUND => ApiError::invalid(error.message),
         _ => error,
     })?;
@@ -202,8 +203,11 @@ async fn create_container(
     mut converted: ConvertedRequest,
     auto_remove: bool,
 ) -> Result<(Container, Vec<String>), ApiError> {
-    let container = converted.template.container.as_ref().filter(|_| engine.scope == Scope::Cluster);
-    if let Some(stack) = container.and_then(|container| find_labelled_stack(&container.labels)) {
+    // At the cluster's endpoint, new volumes belong to the same stack as their container.
+    if engine.scope == Scope::Cluster
+        && let Some(container) = &converted.template.container
+        && let Some(stack) = find_labelled_stack(&container.labels)
+    {
         converted.volumes.values_mut().for_each(|volume| volumes::put_into_stack(volume, stack));
     }
     match volumes::create_missing(engine, &converted.volumes).await {

@@ -168,8 +168,10 @@ fn describe(
 /// Returns the links of a container in the default network, as `/DB:/WEB/ALIAS`. Tools such as Watchtower
 /// parse this form. In other networks, a link is only an additional name.
 fn describe_links(container: &Container, definition: &Definition) -> Option<Vec<String>> {
-    let links =
-        definition.host_config.links.as_ref().filter(|_| requested_networks(definition).is_empty())?;
+    let links = definition.host_config.links.as_ref()?;
+    if !requested_networks(definition).is_empty() {
+        return None;
+    }
     let describe = |link: &String| {
         let (linked, alias) = parse_link(link);
         format!("/{linked}:/{}/{alias}", container.name())

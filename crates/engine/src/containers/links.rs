@@ -34,23 +34,29 @@ pub(crate) async fn change_endpoint(
     let live = inspect::read_live(engine, container).await;
     let mut definition = inspect::current_definition(container, live.as_ref());
     let id = networks::id_of(network);
-    let count = definition.networks.len();
+    // Remove the previous settings, which may be stored under a name of the network or under its id.
+    let count_before = definition.networks.len();
     definition
         .networks
         .retain(|key, _| ![&network.name, local_name(&network.name), &id].contains(&key.as_str()));
-    let endpoint = endpoint.filter(|endpoint| {
-        endpoint.links.as_ref().is_some_and(|links| !links.is_empty())
-            || endpoint.driver_opts.as_ref().is_some_and(|options| !options.is_empty())
-            || !endpoint.mac_address.is_empty()
-    });
-    if endpoint.is_none() && definition.networks.len() == count {
+    let had_settings = definition.networks.len() != count_before;
+    let endpoint = endpoint.filter(has_settings_for_node);
+    if endpoint.is_none() && !had_settings {
         return Ok(());
     }
-    // Names of networks may differ between endpoints, ids do not.
+    // The id is the key, because a node's Docker socket and the cluster's socket can name a network
+    // differently.
     definition.networks.extend(endpoint.map(|endpoint| (id, endpoint)));
     let mut hosts = current_hosts(container, live.as_ref());
     replace_named_links(&mut hosts, &definition);
     store(engine, container, &definition, hosts).await
+}
+
+/// Returns whether an endpoint has any of the settings that only the node stores.
+fn has_settings_for_node(endpoint: &Endpoint) -> bool {
+    endpoint.links.as_ref().is_some_and(|links| !links.is_empty())
+        || endpoint.driver_opts.as_ref().is_some_and(|options| !options.is_empty())
+        || !endpoint.mac_address.is_empty()
 }
 
 /// Handles `DELETE /containers/{name}/{alias}?link=1`: removes the link `alias` of a container.
@@ -80,7 +86,9 @@ fn remove_link(definition: &mut Definition, hosts: &mut Vec<HostEntry>, alias: &
     // The name of the linked container is also a host name, as long as another link leads to it.
     let has_address = |entry: &HostEntry| Some(&entry.address) == address.as_ref();
     let aliases: Vec<&str> = links.iter().map(|link| parse_link(link).1).collect();
-    if !hosts.iter().any(|entry| has_address(entry) && aliases.contains(&entry.name.as_str())) {
+    let is_still_linked =
+        hosts.iter().any(|entry| has_address(entry) && aliases.contains(&entry.name.as_str()));
+    if !is_still_linked {
         hosts.retain(|entry| !has_address(entry));
     }
     true

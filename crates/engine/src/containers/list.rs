@@ -60,9 +60,9 @@ pub(super) async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     reply
 }
 
-/// Reads the gateway and the addresses of the node's own network, from which programs in containers derive
-/// the address of the node. They are empty if no container needs them, and for the whole cluster, because
-/// each node has its own.
+/// Reads the gateway and the container addresses of the node's default bridge network. Programs in containers
+/// use the gateway to reach their node. The result is empty if no listed container runs in that network, and
+/// at the cluster's endpoint, because each node has its own bridge.
 async fn read_node(engine: &Arc<Engine>, containers: &[&Container]) -> NodeDetails {
     let is_needed = engine.scope != Scope::Cluster
         && containers.iter().any(|container| container.is_running() && network_names(container).is_empty());
@@ -238,7 +238,7 @@ impl<'a> Selection<'a> {
         let health = if container.health().is_empty() { "none" } else { container.health() };
         filters.matches("status", status.name())
             && filters.matches("health", health)
-            // Tasks of services have no run name, other than containers of `docker run` and `wharf run`.
+            // Only containers of `docker run` and `wharf run` have a run name, and tasks of services do not.
             && self.is_task.is_none_or(|is_task| is_task == container.run_name().is_none())
             && (self.exit_codes.is_empty()
                 || (status == Status::Exited && self.exit_codes.contains(&container.exit_code())))
@@ -303,8 +303,9 @@ impl<'a> Selection<'a> {
     fn matches_ports(&self, container: &Container) -> bool {
         let matches = |filter: &str, number: u64, protocol: &str| {
             self.filters.values(filter).any(|wanted| {
-                parse_port_filter(wanted)
-                    .is_some_and(|(ports, wanted)| ports.contains(&number) && protocol == wanted)
+                parse_port_filter(wanted).is_some_and(|(ports, wanted_protocol)| {
+                    ports.contains(&number) && protocol == wanted_protocol
+                })
             })
         };
         let matches_filter = |filter: &str, field: &str| {

@@ -35,8 +35,12 @@ impl LogSource {
         task.listed.get_or_insert_default().spec = Some(spec);
         let container = Container { task, ..Container::default() };
         let full_name = container.task.service.as_str();
-        let stack = stack_namespace(full_name).filter(|_| container.run_name().is_none());
-        let in_stack = stack.and(full_name.split_once('/')).map(|(_, service)| service);
+        let is_service_task = container.run_name().is_none();
+        let stack = if is_service_task { stack_namespace(full_name) } else { None };
+        let service_in_stack = match full_name.split_once('/') {
+            Some((_, service)) if stack.is_some() => Some(service),
+            _ => None,
+        };
         let find = |label: &str, default: Option<&str>| {
             own_labels.get(label).map(String::as_str).or(default).map(str::to_owned)
         };
@@ -50,7 +54,7 @@ impl LogSource {
             image: container.image(),
             labels,
             project: find(PROJECT_LABEL, stack),
-            service: find("com.docker.compose.service", in_stack),
+            service: find("com.docker.compose.service", service_in_stack),
         }
     }
 }

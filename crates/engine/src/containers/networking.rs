@@ -39,11 +39,14 @@ pub(super) async fn read_networks(
 
 /// Returns the full names of the cluster networks of a container.
 pub(super) fn network_names(container: &Container) -> BTreeSet<&str> {
-    let requested = container.spec().networks.keys().filter(|_| !container.is_standalone());
+    let mut names: BTreeSet<&str> = container.task.networks.keys().map(String::as_str).collect();
     // A standalone container can join and leave networks later, so the networks in its spec may be outdated.
-    let joined = container.task.networks.keys().chain(requested).map(String::as_str);
-    let shown = joined.filter(|name| container.shows_network(name));
-    shown.chain(container.addresses().map(|address| address.network.as_str())).collect()
+    if !container.is_standalone() {
+        names.extend(container.spec().networks.keys().map(String::as_str));
+    }
+    names.retain(|name| container.shows_network(name));
+    names.extend(container.addresses().map(|address| address.network.as_str()));
+    names
 }
 
 /// Details of a container that inspect shows, but lists do not.
@@ -106,8 +109,8 @@ pub(super) struct JoinedNetwork {
     dns_names: Option<Vec<String>>,
 }
 
-/// Networks of a container, by the name that clients see. Most containers have one network. A node of the map
-/// has room for eleven entries, so the values are boxed.
+/// Networks of a container, by the name that clients see. The values are boxed to save memory: a `BTreeMap`
+/// allocates space for eleven entries at once, and most containers have one network.
 pub(super) type JoinedNetworks = BTreeMap<String, Box<JoinedNetwork>>;
 
 /// Returns the settings and addresses of a container in each of its networks.
@@ -131,12 +134,16 @@ pub(super) fn describe_endpoints(
             None => networks::id_of_predefined(name),
         };
         let address = container.addresses().find(|address| address.network == **name);
-        let subnet = network.and_then(|network| find_node_subnet(network, &container.task.node_id));
         let address = address.map_or("", |address| &address.address);
-        let subnet = subnet.filter(|_| !address.is_empty());
+        // Gateway and prefix length are shown only together with an address.
+        let subnet = match network {
+            Some(network) if !address.is_empty() => find_node_subnet(network, &container.task.node_id),
+            _ => None,
+        };
+        // IPv6 addresses are derived from the IPv4 addresses.
         let has_ipv6 = network.and_then(|network| network.spec.as_ref()).is_some_and(|spec| spec.ipv6);
-        let ipv6_subnet = subnet.filter(|_| has_ipv6);
-        let ipv6_address = address.parse().ok().filter(|_| has_ipv6).map(ipv6_of);
+        let ipv6_subnet = if has_ipv6 { subnet } else { None };
+        let ipv6_address = if has_ipv6 { address.parse().ok().map(ipv6_of) } else { None };
         let mut aliases = settings.aliases;
         // Docker's order is: name, aliases, short id.
         let mut dns_names = vec![local_name(&container.name()).to_owned(), ids::short(&id).to_owned()];
@@ -145,8 +152,10 @@ pub(super) fn describe_endpoints(
         if version < ApiVersion(45) {
             aliases.push(ids::short(&id).to_owned());
         }
-        // Only a container that is also in a network of the cluster with the same name shows the node.
-        let shown_name = Some(container.shown_name(name)).filter(|shown| !endpoints.contains_key(*shown));
+        // A node's socket shows `net@node` as `net`. If the container is also in the cluster-wide network
+        // `net`, the full name is kept to tell the two apart.
+        let short_name = container.shown_name(name);
+        let shown_name = if endpoints.contains_key(short_name) { *name } else { short_name };
         let requested = details.and_then(|details| details.endpoint(name, &network_id));
         let ipam_config = IpamConfig { ipv4_address: settings.address, ..IpamConfig::default() };
         let entry = JoinedNetwork {
@@ -169,7 +178,7 @@ pub(super) fn describe_endpoints(
             global_ipv6_prefix_len: ipv6_subnet.map_or(0, |subnet| IPV6_PREFIX_LENGTH + subnet.prefix()),
             dns_names: Some(dns_names),
         };
-        endpoints.insert(shown_name.unwrap_or(name).to_owned(), Box::new(entry));
+        endpoints.insert(shown_name.to_owned(), Box::new(entry));
     }
     let mode = container.summary().network_mode.as_str();
     if joined.is_empty() && is_predefined(mode) {
@@ -218,7 +227,10 @@ fn published_ports(container: &Container) -> Vec<v1::PublishedPort> {
     let on_every_node = container.spec().ports.iter().filter_map(|port| {
         // As in a swarm, such ports of a service are shown for the service, and not for its containers.
         let is_published = container.is_standalone() && port.mode == PortMode::Ingress.keyword();
-        let published = port.published.filter(|_| is_published)?;
+        if !is_published {
+            return None;
+        }
+        let published = port.published?;
         let protocol = port.protocol.clone();
         Some(v1::PublishedPort { published, target: port.target, protocol, ..v1::PublishedPort::default() })
     });

@@ -25,7 +25,10 @@ pub(super) async fn check_cpus(engine: &Engine, host: &HostConfig) -> Result<(),
     let capacity =
         engine.get::<v1::Node>(request).await?.into_iter().find_map(|node| Some(node.description?.nano_cpus));
     // The capacity is unknown until the node has reported it.
-    capacity.filter(|nanos| *nanos > 0).map_or(Ok(()), |nanos| check_cpu_range(host.nano_cpus, nanos))
+    match capacity {
+        Some(nanos) if nanos > 0 => check_cpu_range(host.nano_cpus, nanos),
+        _ => Ok(()),
+    }
 }
 
 fn check_cpu_range(requested: i64, capacity: u64) -> Result<(), ApiError> {
@@ -47,7 +50,7 @@ pub(super) async fn discard_unsupported(engine: &Engine, node: &str, host: &mut 
         ignores_memory_tuning: true,
         ..NodeDetails::default()
     };
-    // Few containers have such settings, and the others do not wait for the node.
+    // Ask the node only if the container has a setting that some node could ignore. Few containers have one.
     if node.is_empty() || discard_ignored(&supports_nothing, &mut host.clone()).is_empty() {
         return Vec::new();
     }
@@ -99,8 +102,8 @@ pub(super) async fn check_files(engine: &Engine, spec: &v1::ContainerSpec) -> Re
     Ok(())
 }
 
-/// Returns the files that a container needs on its node, each with the error if it is missing. From the end
-/// of some texts, clients derive their exit code.
+/// Returns the files that a container needs on its node, each with the error if it is missing. The texts are
+/// Docker's, because clients derive their exit code from the ending of some of them.
 fn list_required_files(spec: &v1::ContainerSpec, socket: &str) -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     let mut require = |path: &str, message: String| files.push((Path::new(path).to_owned(), message));

@@ -75,8 +75,11 @@ impl StatsStream {
             None => None,
         };
         self.is_idle = usage.is_none();
-        let previous = std::mem::replace(&mut self.previous, usage);
-        Some(describe(&self.container, self.previous.as_ref(), previous.as_ref().filter(|_| !self.is_idle)))
+        // An empty sample has no predecessor.
+        let previous = if self.is_idle { None } else { self.previous.as_ref() };
+        let sample = describe(&self.container, usage.as_ref(), previous);
+        self.previous = usage;
+        Some(sample)
     }
 }
 

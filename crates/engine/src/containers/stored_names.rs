@@ -1,6 +1,8 @@
-//! Settings of a container that a node's user has created, as the cluster's endpoint shows them. The request
-//! contains the names at the node's socket, which mean other objects at this endpoint. Tools create
-//! containers again from these settings.
+//! Translates the names in a container's settings for clients of the cluster's Docker endpoint.
+//!
+//! A container that was created at a node's own socket refers to the volume `data`, which the cluster stores
+//! as `data@NODE`. At the cluster's endpoint, `data` means a different volume. Tools recreate containers from
+//! the output of inspect, so that output must contain the stored names.
 
 use wharf_cluster::local_name::{creating_node, stored_name};
 use wharf_proto::v1::mount::Kind;
@@ -40,9 +42,15 @@ pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
 
 /// Returns the network mode of a container, which can be the name of a network.
 pub(super) fn find_network_mode(mode: &str, container: &Container) -> String {
-    let node = container.run_name().and_then(creating_node).filter(|_| !container.is_local);
-    let stored = node.map(|node| stored_name(mode, node));
-    stored.filter(|name| container.task.networks.contains_key(name)).unwrap_or_else(|| mode.to_owned())
+    if !container.is_local
+        && let Some(node) = container.run_name().and_then(creating_node)
+    {
+        let stored = stored_name(mode, node);
+        if container.task.networks.contains_key(&stored) {
+            return stored;
+        }
+    }
+    mode.to_owned()
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! `GET /containers/{id}/top`: the processes of a container, as `ps` shows them on the node.
+//! `GET /containers/{id}/top`: the processes of a container. Docker runs `ps` with the client's options.
+//! Here, the node only reports the processes, and this module imitates the common options and columns of
+//! `ps`.
 
 use std::sync::Arc;
 
@@ -136,8 +138,10 @@ fn parse_columns(options: &str) -> Result<Vec<(&'static Column, String)>, ApiErr
     while let Some(word) = words.next() {
         let flags = word.trim_start_matches('-');
         let format = match word.strip_prefix("--") {
-            // This is the only supported long option.
-            Some(option) => option.strip_prefix("format=").or((option == "format").then_some("")),
+            // `--format` is the only supported long option. An empty format means that it is in the next
+            // word.
+            Some("format") => Some(""),
+            Some(option) => option.strip_prefix("format="),
             // `-eo pid,comm`, `-o pid` or `-opid`.
             None => flags.split_once('o').filter(|(before, _)| are_flags(before)).map(|(_, format)| format),
         };

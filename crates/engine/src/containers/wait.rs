@@ -1,4 +1,13 @@
-//! Waits for the exit or the removal of containers.
+//! Waits for the exit or the removal of containers: for `docker wait` and `docker run`, and for other
+//! handlers that respond only when a change is visible.
+//!
+//! There are two sources of information:
+//!
+//! * An "exit wait" is a stream to the container's node, which reports the next exit with its code. Only
+//!   standalone containers have it. It breaks when the agent restarts or the leader changes, and is then
+//!   opened again.
+//! * A `TaskWatch` follows the task's record in the cluster. It shows the removal, but may merge several
+//!   changes.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Derives Docker's events of a container from the changes of its state. Several changes may arrive as a
-//! single change.
+//! Derives Docker's events of a container by comparing two observations of its state. The cluster may merge
+//! several changes into one update, so events that lie between the observations are reconstructed: a later
+//! exit time and a higher restart count, for example, become pairs of `start` and `die`.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,8 @@ impl Change {
 }
 
 impl ObservedState {
-    /// `predefined` is the network of the container while it is in none of the cluster.
+    /// Observes a container. `predefined` is the predefined network, such as `bridge`, that the container is
+    /// in while it has joined no network of the cluster.
     pub(super) fn new(container: &Container, predefined: Option<&str>) -> Self {
         let task = &container.task;
         let running = container.status().has_process();
@@ -72,24 +74,15 @@ impl ObservedState {
     /// Returns the events that lead from the state `before` to this state. `None` is the time before the
     /// creation.
     pub(super) fn events_since(&self, before: Option<&ObservedState>) -> Vec<Change> {
-        let mut changes: Vec<Change> =
-            before.is_none().then(|| Change::plain("create")).into_iter().collect();
+        let mut changes = Vec::new();
+        if before.is_none() {
+            changes.push(Change::plain("create"));
+        }
         let initial = ObservedState::default();
         let before = before.unwrap_or(&initial);
         let has_exited = self.finished > before.finished;
         if has_exited {
-            // A program that fails at once may have started and exited several times since the last state.
-            let exits = self.restarts.saturating_sub(before.restarts).clamp(1, MAX_MISSED_RESTARTS);
-            for exit in 0..exits {
-                if exit == 0 && before.running {
-                    changes.extend(before.list_connections("disconnect"));
-                } else if self.started > before.started {
-                    changes.extend(self.list_start());
-                    changes.extend(self.list_connections("disconnect"));
-                }
-                changes.extend(self.oom_killed.then(|| Change::plain("oom")));
-                changes.push(self.describe_exit(before));
-            }
+            self.add_exits(before, &mut changes);
         }
         if self.running && (has_exited || !before.running) {
             changes.extend(self.list_start());
@@ -106,6 +99,25 @@ impl ObservedState {
             changes.push(Change::plain(&format!("health_status: {}", self.health)));
         }
         changes
+    }
+
+    /// Adds the events of each exit since `before`. A program that fails at once may have started and exited
+    /// several times between two observations.
+    fn add_exits(&self, before: &ObservedState, changes: &mut Vec<Change>) {
+        let exits = self.restarts.saturating_sub(before.restarts).clamp(1, MAX_MISSED_RESTARTS);
+        for exit in 0..exits {
+            if exit == 0 && before.running {
+                changes.extend(before.list_connections("disconnect"));
+            } else if self.started > before.started {
+                // The start that precedes this exit was not observed.
+                changes.extend(self.list_start());
+                changes.extend(self.list_connections("disconnect"));
+            }
+            if self.oom_killed {
+                changes.push(Change::plain("oom"));
+            }
+            changes.push(self.describe_exit(before));
+        }
     }
 
     fn list_connections(&self, action: &'static str) -> impl Iterator<Item = Change> {

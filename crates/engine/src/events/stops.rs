@@ -1,6 +1,11 @@
-//! Events of containers that clients stop or restart. The endpoint knows the request, and learns of the exit
-//! from the cluster, a moment after the node has answered. Clients expect both in one order: `kill`, `die`,
-//! `stop`, and for a restart `start`, `restart`.
+//! Orders the events of a container that a client stops or restarts. Clients expect `kill`, `die`, `stop`,
+//! and for a restart then `start`, `restart`. But `die` and `start` come from the watch of the cluster, a
+//! moment after the node has answered the request. So:
+//!
+//! 1. `begin_stop` publishes `kill`, and adds the container to the set `stopping`.
+//! 2. The watch publishes `stop` right after the `die` of a container in that set.
+//! 3. `finish_stop` or `finish_restart` waits for the watch, and publishes `stop` itself if the watch has
+//!    not.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -25,7 +25,11 @@ const NAME_PREFIX: &str = "name:";
 pub(in crate::containers) fn parse_address_links(
     definition: &Definition,
 ) -> impl Iterator<Item = (&str, &str)> {
-    parse_links(definition).filter(|_| requested_networks(definition).is_empty())
+    let mut links: Vec<_> = parse_links(definition).collect();
+    if !links.is_empty() && !requested_networks(definition).is_empty() {
+        links.clear();
+    }
+    links.into_iter()
 }
 
 /// Returns the name or id of the linked container, and the host name for it, for each link of a request.

@@ -55,7 +55,10 @@ pub(super) fn convert_mounts(
     // no name. Only volumes with a name can have a plugin.
     let plugin = volumes::find_plugin(&host.volume_driver);
     let mut name_anonymous_volume = || {
-        let name = (!host.auto_remove || !plugin.is_empty()).then(ids::random_id)?;
+        if host.auto_remove && plugin.is_empty() {
+            return None;
+        }
+        let name = ids::random_id();
         new_volumes.insert(name.clone(), volumes::anonymous_spec());
         Some(name)
     };
@@ -64,7 +67,7 @@ pub(super) fn convert_mounts(
         mounts.push(parse_bind(bind, references.socket, &mut name_anonymous_volume)?);
     }
     // As in Docker, `VolumeDriver` does not apply to `Mounts` and `VolumesFrom`.
-    let mut with_plugin: Vec<String> = mounts.iter().filter_map(find_volume_name).collect();
+    let mut volumes_with_driver: Vec<String> = mounts.iter().filter_map(find_volume_name).collect();
     for mount in host.mounts.iter().flatten() {
         mounts.push(convert_mount(mount, references.socket, &mut name_anonymous_volume)?);
     }
@@ -80,13 +83,7 @@ pub(super) fn convert_mounts(
         let other = references.container(name)?;
         beside.insert(other.service.name.clone());
         for mount in &other.spec().mounts {
-            // A volume without a name belongs to a single task.
-            let is_shared = match &mount.kind {
-                Some(Kind::Volume(volume)) => volume.name.is_some(),
-                Some(Kind::Bind(_)) => true,
-                Some(Kind::Tmpfs(_) | Kind::Project(_) | Kind::Directory(_)) | None => false,
-            };
-            if is_shared && targets.insert(mount.target.clone()) {
+            if can_be_shared(mount) && targets.insert(mount.target.clone()) {
                 mounts.push(v1::Mount { read_only: mount.read_only || read_only, ..mount.clone() });
             }
         }
@@ -99,12 +96,14 @@ pub(super) fn convert_mounts(
                 name: name_anonymous_volume(),
                 ..v1::VolumeMount::default()
             }));
-            with_plugin.extend(find_volume_name(&mount));
+            volumes_with_driver.extend(find_volume_name(&mount));
             mounts.push(mount);
         }
     }
-    for name in with_plugin.into_iter().filter(|_| !plugin.is_empty()) {
-        plugin.clone_into(&mut new_volumes.entry(name).or_default().driver);
+    if !plugin.is_empty() {
+        for name in volumes_with_driver {
+            plugin.clone_into(&mut new_volumes.entry(name).or_default().driver);
+        }
     }
     if new_volumes.len() > MAX_NEW_VOLUMES {
         return Err(ApiError::invalid(format!(
@@ -114,6 +113,16 @@ pub(super) fn convert_mounts(
     Ok(Mounts { mounts, volumes: new_volumes })
 }
 
+/// Returns whether another container gets this mount with `VolumesFrom`.
+fn can_be_shared(mount: &v1::Mount) -> bool {
+    match &mount.kind {
+        // A volume without a name belongs to a single task.
+        Some(Kind::Volume(volume)) => volume.name.is_some(),
+        Some(Kind::Bind(_)) => true,
+        Some(Kind::Tmpfs(_) | Kind::Project(_) | Kind::Directory(_)) | None => false,
+    }
+}
+
 fn find_volume_name(mount: &v1::Mount) -> Option<String> {
     match &mount.kind {
         Some(Kind::Volume(volume)) => volume.name.clone(),
@@ -121,8 +130,8 @@ fn find_volume_name(mount: &v1::Mount) -> Option<String> {
     }
 }
 
-/// Returns the volumes that mounts define together with their use, by name. They have to exist before,
-/// because the use of a missing volume would create it without these settings.
+/// Returns the volumes for which a mount gives labels or a driver, by name. The caller has to create them
+/// first: mounting a missing volume would create it without these settings.
 pub(crate) fn find_defined_volumes<'a>(
     mounts: impl IntoIterator<Item = &'a MountRequest>,
 ) -> Result<BTreeMap<String, v1::VolumeSpec>, ApiError> {
