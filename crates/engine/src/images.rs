@@ -174,8 +174,9 @@ pub(crate) async fn find_if_stored(engine: &Engine, name: &str) -> Result<Option
     }
 }
 
-/// Returns the cluster's image with a name that would also refer to Docker Hub, unless it was pulled from
-/// there.
+/// Returns the image that the cluster stores under a name without a registry, such as a locally built
+/// `web:1`. Such a name is ambiguous, because it also refers to Docker Hub. Returns `None` if the image was
+/// pulled from there.
 async fn find_own_image(engine: &Engine, name: &str) -> Result<Option<ImageDetails>, ApiError> {
     if engine.scope != Scope::Cluster || explicit_registry(name).is_some() || name.contains('@') {
         return Ok(None);
@@ -184,7 +185,9 @@ async fn find_own_image(engine: &Engine, name: &str) -> Result<Option<ImageDetai
     // A pull also stores the name with a digest.
     let digests = find(engine, &image.id).await?.digests;
     let short = short_name(&full_name(name));
-    Ok(digests.iter().all(|pulled| split_tag(pulled).0 != split_tag(&short).0).then_some(image))
+    let (repository, _) = split_tag(&short);
+    let is_from_docker_hub = digests.iter().any(|pulled| split_tag(pulled).0 == repository);
+    Ok(if is_from_docker_hub { None } else { Some(image) })
 }
 
 /// Returns an image as [`find`], with all its names.
@@ -291,8 +294,8 @@ async fn inspect_remote(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
     let ImageReply::Found(found) = ask_node(engine, image_action::What::Find(request)).await? else {
         return Err(ApiError::internal("the node did not describe the image"));
     };
-    // `docker service create` adds this digest to the name, and the service would run a stranger's image.
-    // After an error, it sends the name alone.
+    // `docker service create` pins the name to the digest in this response, so the service would run Docker
+    // Hub's unrelated image. After an error, the client sends the name without a digest.
     if own.is_some_and(|own| own.manifest != found.digest) {
         return Err(ApiError::not_found(format!(
             "{name} is an image of this cluster, and Docker Hub has another one with this name: for that one, write {}",

@@ -12,10 +12,12 @@ use crate::engine::Scope;
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 impl Scope {
-    /// Returns the labels that clients see for the object `name`. Compose finds the objects of a project by a
-    /// label with the project's name. It would otherwise take the objects of the cluster and of all nodes for
-    /// one project, and for example remove the volumes of all of them. So the project of another endpoint
-    /// also has the place of this endpoint in its name.
+    /// Returns the labels that clients see for the object `name`.
+    ///
+    /// Compose finds the objects of a project by a label with the project's name. Projects with the same name
+    /// can exist on several nodes and in the cluster, and `docker compose down -v` must not remove the
+    /// volumes of all of them. So a project that was created at another endpoint is shown with its origin:
+    /// `shop@a1` or `shop@cluster`.
     pub(crate) fn shown_labels(
         &self,
         name: &str,

@@ -97,9 +97,9 @@ pub(crate) fn find_predefined(text: &str) -> Option<&'static str> {
     PREDEFINED.into_iter().find(|name| *name == text || is_id(name))
 }
 
-/// Reads the networks that users of the endpoint can name. At a node, one of its users has precedence over
-/// one of the cluster with the same name. Networks of the cluster's Compose projects are only for their own
-/// containers.
+/// Reads the networks that users of the endpoint can name. A node's socket hides two kinds of cluster-wide
+/// networks: those with the same name as a network that the node's users have created, and those of Compose
+/// projects at the cluster's endpoint, which are only for the project's containers.
 async fn read_usable(engine: &Engine) -> Result<Vec<v1::Network>, ApiError> {
     let mut networks = read(engine).await?;
     if engine.scope != Scope::Cluster {

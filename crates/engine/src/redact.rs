@@ -46,8 +46,10 @@ fn redact_variable(variable: &mut Value) {
     }
 }
 
-/// Returns the settings of a service as a client wrote them, without the settings that contain such values.
-/// Clients then read these in Wharf's form.
+/// Redacts the settings of a service as a client of Docker wrote them. They are stored as a JSON list of
+/// differences from Wharf's own description of the service (see `swarm::posted`). Each difference that
+/// mentions the environment, a driver or a password label is removed, so clients see Wharf's description of
+/// these settings instead.
 #[must_use]
 pub fn redact_written_settings(stored: &str) -> String {
     let Ok(mut differences) = serde_json::from_str::<Vec<Value>>(stored) else { return String::new() };

@@ -97,7 +97,8 @@ async fn send_input<R: AsyncRead + Unpin>(
         }
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes.len().min(FRAME_DATA_SIZE));
-            // At most a window of input is in transit, so that other frames are not delayed.
+            // Flow control: at most `INPUT_WINDOW_SIZE` bytes are sent ahead of what the process has
+            // consumed, so that input does not delay other frames.
             sent += chunk.len() as u64;
             let has_room = |consumed: &u64| sent.saturating_sub(*consumed) <= INPUT_WINDOW_SIZE as u64;
             // These fail only if the interaction has ended, which `forward_output` reports.
@@ -109,7 +110,7 @@ async fn send_input<R: AsyncRead + Unpin>(
         }
     }
     let _ = sender.send(client_frame::Frame::EndOfInput(EndOfInput {}).into()).await;
-    // The node would drop input that the process has not consumed yet.
+    // Detach only after the process has consumed all input, because the node would drop the rest.
     if detaches_at_end && consumed.wait_for(|consumed| *consumed >= sent).await.is_ok() {
         return Detached;
     }

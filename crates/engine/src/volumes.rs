@@ -102,7 +102,8 @@ pub(crate) async fn create_missing(
             // A conflict can also be an earlier volume that is still being removed. The container must not
             // get a directory instead of the plugin's volume then.
             Err(error) if error.status == StatusCode::CONFLICT && !spec.driver.is_empty() => {
-                if find_driver(&find(engine, name).await.map_err(|_| error)?) != spec.driver {
+                let existing = find(engine, name).await.map_err(|_| error)?;
+                if find_driver(&existing) != spec.driver {
                     return Err(ApiError::conflict(format!(
                         "volume {name} already exists with another driver"
                     )));
@@ -115,7 +116,7 @@ pub(crate) async fn create_missing(
     if new.is_empty() {
         return Ok(Vec::new());
     }
-    // The warnings are optional, so a failure to list the volumes is none of the request.
+    // The warnings are optional, so the request succeeds even if the volumes cannot be listed.
     Ok(warn_about_misspelt(&new, &read(engine).await.unwrap_or_default(), &engine.scope))
 }
 
@@ -307,8 +308,8 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     filters.check(&["all", "label", "label!"])?;
     // As in Docker, clients before version 1.42 also remove volumes with names.
     let all = filters.flag("all")?.unwrap_or(false) || call.version < ApiVersion(42);
-    // At a node's socket, only names of its own volumes are shown in another form. The others belong to the
-    // cluster, or were moved from another node.
+    // A node's socket prunes only the volumes that its users have created. Exactly these are shown without
+    // the `@NODE` of their stored name. The others belong to the cluster, or were moved from another node.
     let is_own = |volume: &v1::Volume| {
         engine.scope == Scope::Cluster || shown_name(volume, &engine.scope) != volume.name
     };

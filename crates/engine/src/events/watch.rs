@@ -1,4 +1,9 @@
-//! Watches containers, networks and volumes, and publishes their events.
+//! Turns changes of the cluster's tasks, networks and volumes into Docker's events. Each kind has one
+//! `Watcher`, which remembers the objects that it has seen, and publishes how each update differs from them.
+//!
+//! A watch stream first sends all existing objects, then a bookmark, and then the changes. Before the first
+//! bookmark, objects are only remembered. After a reconnection, the repeated list is compared with the
+//! remembered objects, so that changes during the interruption become events, too.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -43,12 +48,13 @@ pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
         let mut listed = log.listed_kinds.subscribe();
         tokio::spawn(async move {
             tokio::select! {
-                biased;
-                // This wait ends only with the log. A later attempt would be a call in the name of a user who
-                // may be removed.
-                _ = listed.wait_for(|_| false) => {}
-                () = watching => {}
-            }
+                            biased;
+                            // The condition is never true, so this ends when the log is dropped. Stop
+                            // watching at once then: a
+            // further attempt would be a call in the name of a user who may have been removed.
+                            _ = listed.wait_for(|_| false) => {}
+                            () = watching => {}
+                        }
         });
     }
 }
@@ -141,9 +147,9 @@ impl Watcher {
                 }
                 self.services.clear();
                 self.set_following(true);
-                if !std::mem::replace(&mut self.publishes_changes, true)
-                    && let Some(log) = self.log.upgrade()
-                {
+                let is_first_bookmark = !self.publishes_changes;
+                self.publishes_changes = true;
+                if is_first_bookmark && let Some(log) = self.log.upgrade() {
                     // Requests for events wait until the objects of all kinds are known.
                     log.listed_kinds.send_modify(|count| *count += 1);
                 }
@@ -165,7 +171,9 @@ impl Watcher {
     }
 
     fn set_following(&self, is_following: bool) {
-        if let Some(log) = self.log.upgrade().filter(|_| self.is_for_containers) {
+        if self.is_for_containers
+            && let Some(log) = self.log.upgrade()
+        {
             log.follows_containers.store(is_following, Ordering::Relaxed);
         }
     }
@@ -216,6 +224,8 @@ impl Watcher {
         }
         let before = self.known.remove(&key);
         let mut container = Container::new(&self.scope, task, Arc::default());
+        // Attributes require reading the service, so they are reused unless the container is new or was
+        // renamed.
         let (attributes, predefined_network) = match &before {
             Some(before) if before.task_name == container.task.name => {
                 (before.attributes.clone(), before.predefined_network)
@@ -291,7 +301,10 @@ impl Watcher {
     }
 
     async fn publish(&mut self, known: &WatchedObject, changes: Vec<Change>) {
-        let Some(log) = self.log.upgrade().filter(|_| self.publishes_changes) else { return };
+        if !self.publishes_changes {
+            return;
+        }
+        let Some(log) = self.log.upgrade() else { return };
         for change in changes {
             match change {
                 Change::Own(action, own) => {

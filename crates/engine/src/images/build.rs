@@ -33,38 +33,59 @@ pub(super) async fn build(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let is_quiet = call.flag("q");
     let session = start_action(engine, What::Build(request)).await?;
     session.send_body(call.take_body()).await?;
-    let mut steps = Steps::default();
-    // Messages of a quiet build, which are only sent if it fails.
-    let mut withheld = Vec::new();
-    let withhold = move |messages: Vec<Value>, withheld: &mut Vec<Value>| {
-        if !is_quiet {
-            return messages;
-        }
-        withheld.extend(messages);
-        Vec::new()
+    let mut response = BuildResponse {
+        engine: engine.clone(),
+        names,
+        is_quiet,
+        steps: Steps::default(),
+        withheld: Vec::new(),
     };
-    let engine = engine.clone();
-    progress::respond_to_results(session, move |result| match result {
-        Ok(Some(ImageReply::Instructions(instructions))) => {
-            withhold(steps.begin(instructions), &mut withheld)
-        }
-        Ok(Some(ImageReply::Build(progress))) => withhold(steps.describe(progress), &mut withheld),
-        Ok(Some(ImageReply::Details(image))) => {
-            for name in &names {
-                engine.events.publish_image("tag", &image.id, name);
+    progress::respond_to_results(session, move |result| response.convert(result)).await
+}
+
+/// Converts the node's replies during a build to the messages of the response.
+struct BuildResponse {
+    engine: Arc<Engine>,
+    /// Names of the new image.
+    names: Vec<String>,
+    is_quiet: bool,
+    steps: Steps,
+    /// Progress of a quiet build, which is only sent if the build fails.
+    withheld: Vec<Value>,
+}
+
+impl BuildResponse {
+    fn convert(&mut self, result: Result<Option<ImageReply>, ApiError>) -> Vec<Value> {
+        let progress_messages = match result {
+            Ok(Some(ImageReply::Instructions(instructions))) => self.steps.begin(instructions),
+            Ok(Some(ImageReply::Build(progress))) => self.steps.describe(progress),
+            Ok(Some(ImageReply::Details(image))) => return self.report_image(&image),
+            Ok(_) => return Vec::new(),
+            Err(error) => {
+                let mut messages = std::mem::take(&mut self.withheld);
+                messages.push(self.steps.describe_failure(&error));
+                return messages;
             }
-            if is_quiet {
-                return vec![text_message(&image.id)];
-            }
-            steps.finish().into_iter().chain(last_messages(&image, &names)).collect()
+        };
+        if self.is_quiet {
+            self.withheld.extend(progress_messages);
+            return Vec::new();
         }
-        Ok(_) => Vec::new(),
-        Err(error) => {
-            let messages = std::mem::take(&mut withheld).into_iter();
-            messages.chain([steps.describe_failure(&error)]).collect()
+        progress_messages
+    }
+
+    /// Publishes the events of a successful build, and returns its last messages.
+    fn report_image(&mut self, image: &ImageDetails) -> Vec<Value> {
+        for name in &self.names {
+            self.engine.events.publish_image("tag", &image.id, name);
         }
-    })
-    .await
+        if self.is_quiet {
+            return vec![text_message(&image.id)];
+        }
+        let mut messages = self.steps.finish();
+        messages.extend(last_messages(image, &self.names));
+        messages
+    }
 }
 
 /// Rejects what the classic builder of Wharf does not support.

@@ -70,7 +70,7 @@ pub(super) async fn list_images(engine: &Arc<Engine>, call: &Call) -> Reply {
         limits.push(("before", i64::try_from(until).unwrap_or(i64::MAX)));
     }
     // Versions before 1.25 have a separate parameter.
-    let old_filter = call.param("filter").filter(|_| call.version < ApiVersion(25));
+    let old_filter = if call.version < ApiVersion(25) { call.param("filter") } else { None };
     let patterns: Vec<Regex> =
         filters.values("reference").chain(old_filter).map(parse_pattern).collect::<Result<_, _>>()?;
     let mut images = list(engine).await?;
@@ -199,7 +199,7 @@ fn describe(image: &ImageDetails, version: ApiVersion) -> Value {
     } else if document.created.is_empty()
         && let Some(fields) = described.as_object_mut()
     {
-        // Older versions have a placeholder.
+        // From version 1.44 on, an unknown time is omitted instead of being shown as the zero time.
         fields.remove("Created");
     }
     if version < ApiVersion(45) {

@@ -25,7 +25,8 @@ use crate::{
 /// Handles `DELETE /images/{name}`.
 pub(super) async fn remove(engine: &Arc<Engine>, name: &str, force: bool) -> Reply {
     let image = find_with_names(engine, name).await?;
-    // An image that also has a tag stays. Its digest is known as long as the image exists.
+    // Removing by digest changes nothing if the image also has a tag: the image stays, and so does its
+    // digest.
     if name.contains('@') && !image.names.is_empty() {
         return reply::json(StatusCode::OK, &json!([{ "Untagged": name }]));
     }
@@ -62,14 +63,15 @@ fn check_removal(
     let running = users.iter().find(|container| container.is_running());
     if is_name(image, text) {
         // Only the last name matters to containers.
-        let user = running.or(users.first()).filter(|_| image.names.len() == 1 && !force);
-        return user.map_or(Ok(()), |user| {
-            Err(ApiError::conflict(format!(
-                "conflict: unable to remove repository reference \"{text}\" (must force) - container {} is using its \
-                 referenced image {id}",
-                ids::short(&user.id())
-            )))
-        });
+        if force || image.names.len() != 1 {
+            return Ok(());
+        }
+        let Some(user) = running.or(users.first()) else { return Ok(()) };
+        return Err(ApiError::conflict(format!(
+            "conflict: unable to remove repository reference \"{text}\" (must force) - container {} is using its \
+             referenced image {id}",
+            ids::short(&user.id())
+        )));
     }
     if image.names.len() > 1 && !force {
         return Err(ApiError::conflict(format!(

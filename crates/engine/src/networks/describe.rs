@@ -129,12 +129,17 @@ pub(super) fn members(
         if address.is_none() && !is_in_default {
             continue;
         }
-        let node_address = || node_addresses.get(&container.task.id).filter(|_| name == "bridge");
-        let address = address.map(|address| &address.address).or_else(node_address);
-        let ipv6_address = address.and_then(|address| address.parse().ok()).map(ipv6_of);
-        let ipv6_address = ipv6_address
-            .filter(|_| network["EnableIPv6"] == true)
-            .map(|address| format!("{address}/{}", IPV6_PREFIX_LENGTH + prefix));
+        let address = match address {
+            Some(address) => Some(&address.address),
+            None if name == "bridge" => node_addresses.get(&container.task.id),
+            None => None,
+        };
+        let ipv6_address = match address.and_then(|address| address.parse().ok()) {
+            Some(ipv4) if network["EnableIPv6"] == true => {
+                Some(format!("{}/{}", ipv6_of(ipv4), IPV6_PREFIX_LENGTH + prefix))
+            }
+            _ => None,
+        };
         let address = address.map(|address| format!("{address}/{prefix}"));
         let id = container.id();
         let member = json!({

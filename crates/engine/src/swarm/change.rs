@@ -1,5 +1,10 @@
-//! Changes Wharf's specs of services as clients request it. Only settings that differ from what the client
-//! has read are converted. All others stay as they are, including settings that the API cannot express.
+//! Applies a Swarm service spec from a Docker client to Wharf's own spec (`v1::ServiceSpec`).
+//!
+//! Docker's clients update a service by reading its whole spec, changing a field, and sending everything
+//! back. Docker's format cannot express all of Wharf's settings, so converting the whole spec would lose
+//! some. The functions here compare `before`, the spec that the API has shown, with `after`, the spec that
+//! the client has sent, and convert only the settings that differ. For a new service, `before` is the
+//! description of `new_spec`.
 
 mod container;
 mod mounts;
@@ -230,8 +235,9 @@ fn convert_update_config(
         delay: to_millis(&format!("{field}.Delay"), config.delay)?,
         failure_action: config.failure_action.clone(),
         monitor,
-        // `docker service create` also sends the default time if the user has chosen another setting of
-        // updates.
+        // A request cannot show that the user has chosen the time: `docker service create` also sends the
+        // default if the user has set any other option of updates. So the flag only survives if it was set
+        // and the time is unchanged.
         monitor_chosen: known.is_some_and(|known| known.monitor_chosen && known.monitor == monitor),
         max_failure_ppm: (config.max_failure_ratio * 1_000_000.0).round() as u32,
         order: config.order.clone(),
@@ -314,10 +320,11 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
         constraints.push(with_node_id(constraint).to_string());
     }
     let spread = placement.preferences.iter().filter_map(|preference| preference.spread.as_ref());
-    // An empty value stands for any platform.
-    let is_any =
+    // An entry with an empty value matches any platform, so the list then restricts nothing.
+    let allows_any_platform =
         placement.platforms.iter().any(|platform| platform.os.is_empty() || platform.architecture.is_empty());
-    let platforms = placement.platforms.iter().filter(|_| !is_any).map(|platform| v1::Platform {
+    let required_platforms: &[_] = if allows_any_platform { &[] } else { &placement.platforms };
+    let platforms = required_platforms.iter().map(|platform| v1::Platform {
         os: platform.os.clone(),
         architecture: match platform.architecture.as_str() {
             "x86_64" => "amd64".to_owned(),
@@ -334,10 +341,11 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
     })
 }
 
-/// Returns whether a constraint excludes nodes without a manager. In Wharf, tasks run on workers.
+/// Returns whether a constraint excludes workers, such as `node.role==manager` or `node.role!=worker`.
 fn is_for_managers(constraint: &Constraint) -> bool {
     let is_worker = constraint.value.eq_ignore_ascii_case("worker");
-    constraint.key == NodeProperty::Role && is_worker != (constraint.comparison == Comparison::Equal)
+    let excludes_workers = if constraint.comparison == Comparison::Equal { !is_worker } else { is_worker };
+    constraint.key == NodeProperty::Role && excludes_workers
 }
 
 /// Replaces Docker's id of a node by Wharf's.

@@ -24,8 +24,10 @@ pub(super) use container::SECRETS_DIRECTORY;
 
 /// Clients use nanoseconds, Wharf milliseconds.
 pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
-/// Default limits of Wharf's logs: bytes of each file, and number of files.
-const DEFAULT_LOG: (u64, u32) = (10 << 20, 3);
+/// Default size of each of Wharf's log files in bytes.
+const DEFAULT_LOG_SIZE: u64 = 10 << 20;
+/// Default number of these files.
+const DEFAULT_LOG_FILES: u32 = 3;
 /// Name of the driver for Wharf's own logs.
 const LOG_DRIVER: &str = "json-file";
 
@@ -214,10 +216,10 @@ fn convert_networks(container: &v1::ContainerSpec, references: &References) -> V
 
 fn convert_log_driver(logging: &v1::LogConfig) -> Option<LogDriver> {
     let mut options = logging.options.clone();
-    if logging.max_size != DEFAULT_LOG.0 {
+    if logging.max_size != DEFAULT_LOG_SIZE {
         options.insert("max-size".to_owned(), logging.max_size.to_string());
     }
-    if logging.max_file != DEFAULT_LOG.1 {
+    if logging.max_file != DEFAULT_LOG_FILES {
         options.insert("max-file".to_owned(), logging.max_file.to_string());
     }
     if logging.driver.is_none() && options.is_empty() {

@@ -1,4 +1,9 @@
-//! Images of services.
+//! Resolves the image name in a Swarm service spec to a name that nodes can pull.
+//!
+//! A name without a registry, such as `web:1`, is ambiguous. It can be an image that a user has built or
+//! loaded through the cluster's Docker endpoint, which stores it in the cluster's registry, or an unrelated
+//! image on Docker Hub. The stored image has precedence, and a service never changes silently from it to the
+//! image on Docker Hub.
 
 use http::StatusCode;
 use wharf_cluster::model::{DOCKER_HUB, explicit_registry, image_registry};
@@ -62,9 +67,13 @@ pub(super) async fn reject_move(
     found: &FoundImage,
 ) -> Result<(), ApiError> {
     let [before, name] = written.map(strip_digest);
-    let moves = image_registry(current) != DOCKER_HUB && image_registry(&found.name) == DOCKER_HUB;
-    if !moves || full_name(before) != full_name(name) || images::find_if_stored(engine, name).await?.is_some()
-    {
+    let moves_to_docker_hub =
+        image_registry(current) != DOCKER_HUB && image_registry(&found.name) == DOCKER_HUB;
+    if !moves_to_docker_hub || full_name(before) != full_name(name) {
+        return Ok(());
+    }
+    // The user agrees to the change by pulling the image.
+    if images::find_if_stored(engine, name).await?.is_some() {
         return Ok(());
     }
     let message = format!(

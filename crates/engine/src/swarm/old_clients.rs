@@ -7,27 +7,40 @@ use serde_json::Value;
 use super::schema::ServiceSpec;
 use crate::{error::ApiError, version::ApiVersion};
 
-/// Settings of a task, each with the version of the API that added it, the path of its object, and its key.
-const TASK_SETTINGS: [(u16, &str, &str); 10] = [
-    (40, "/ContainerSpec", "Sysctls"),
-    (40, "/Placement", "MaxReplicas"),
-    (41, "/ContainerSpec", "CapabilityAdd"),
-    (41, "/ContainerSpec", "CapabilityDrop"),
-    (41, "/ContainerSpec", "Ulimits"),
-    (41, "/Resources/Limits", "Pids"),
-    (44, "/ContainerSpec/Privileges", "Seccomp"),
-    (44, "/ContainerSpec/Privileges", "NoNewPrivileges"),
-    (44, "/ContainerSpec/Healthcheck", "StartInterval"),
-    (46, "/ContainerSpec", "OomScoreAdj"),
+/// Setting that a later version of the API has added.
+struct NewerSetting {
+    /// Version that added it.
+    since: ApiVersion,
+    /// JSON pointer to the object that contains it.
+    path: &'static str,
+    key: &'static str,
+}
+
+const fn added_in(version: u16, path: &'static str, key: &'static str) -> NewerSetting {
+    NewerSetting { since: ApiVersion(version), path, key }
+}
+
+/// Settings of a task that older clients do not know.
+const TASK_SETTINGS: [NewerSetting; 10] = [
+    added_in(40, "/ContainerSpec", "Sysctls"),
+    added_in(40, "/Placement", "MaxReplicas"),
+    added_in(41, "/ContainerSpec", "CapabilityAdd"),
+    added_in(41, "/ContainerSpec", "CapabilityDrop"),
+    added_in(41, "/ContainerSpec", "Ulimits"),
+    added_in(41, "/Resources/Limits", "Pids"),
+    added_in(44, "/ContainerSpec/Privileges", "Seccomp"),
+    added_in(44, "/ContainerSpec/Privileges", "NoNewPrivileges"),
+    added_in(44, "/ContainerSpec/Healthcheck", "StartInterval"),
+    added_in(46, "/ContainerSpec", "OomScoreAdj"),
 ];
 /// Settings of a mount that older clients do not know.
-const MOUNT_SETTINGS: [(u16, &str, &str); 6] = [
-    (40, "/BindOptions", "NonRecursive"),
-    (42, "/BindOptions", "CreateMountpoint"),
-    (44, "/BindOptions", "ReadOnlyNonRecursive"),
-    (44, "/BindOptions", "ReadOnlyForceRecursive"),
-    (45, "/VolumeOptions", "Subpath"),
-    (46, "/TmpfsOptions", "Options"),
+const MOUNT_SETTINGS: [NewerSetting; 6] = [
+    added_in(40, "/BindOptions", "NonRecursive"),
+    added_in(42, "/BindOptions", "CreateMountpoint"),
+    added_in(44, "/BindOptions", "ReadOnlyNonRecursive"),
+    added_in(44, "/BindOptions", "ReadOnlyForceRecursive"),
+    added_in(45, "/VolumeOptions", "Subpath"),
+    added_in(46, "/TmpfsOptions", "Options"),
 ];
 const MOUNTS: &str = "/ContainerSpec/Mounts";
 
@@ -55,11 +68,13 @@ pub(super) fn keep_newer_settings(
     Ok(())
 }
 
-/// Returns whether it has copied one. A missing object stays missing, because the client has removed it.
-fn copy_settings(version: ApiVersion, settings: &[(u16, &str, &str)], from: &Value, to: &mut Value) -> bool {
+/// Copies the settings that are newer than the client's `version`, set in `from` and not set in `to`. Returns
+/// whether it has copied any. If `to` lacks the whole object of a setting, the client has removed it, and it
+/// stays missing.
+fn copy_settings(version: ApiVersion, settings: &[NewerSetting], from: &Value, to: &mut Value) -> bool {
     let is_set = |value: &&Value| !value.is_null() && **value != false && **value != 0;
     let mut is_changed = false;
-    for (_, path, key) in settings.iter().filter(|(since, ..)| version < ApiVersion(*since)) {
+    for NewerSetting { path, key, .. } in settings.iter().filter(|setting| version < setting.since) {
         if let Some(value) = from.pointer(path).and_then(|object| object.get(key)).filter(is_set)
             && let Some(object) = to.pointer_mut(path).and_then(Value::as_object_mut)
             && object.get(*key).filter(is_set).is_none()

@@ -1,7 +1,10 @@
-//! Settings of services as clients wrote them. Wharf stores its own spec, which has for example sorted
-//! variables and times in milliseconds. Clients expect to read what they wrote, so the differences are
-//! stored, too. A difference applies only while the spec has the same value as when the client wrote it.
-//! Changes by `wharf` and rollbacks are therefore visible.
+//! Lets Docker's clients read a service's spec exactly as they posted it.
+//!
+//! Wharf stores its own spec, and converting that back does not give the same JSON: variables are sorted, for
+//! example, and times are rounded to milliseconds. So `encode` stores a list of differences between the
+//! converted spec ("shown") and the client's spec ("posted"), and `restore` applies them when the service is
+//! read. A difference applies only while the shown value is still the same, so later changes by `wharf` and
+//! rollbacks are visible.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

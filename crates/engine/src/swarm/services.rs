@@ -82,8 +82,8 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let selected: Vec<&v1::Service> = services
         .iter()
         .filter(|service| {
-            // Clients did not create the jobs in ofelia's labels, and `docker stack deploy --prune` would
-            // remove them.
+            // Jobs that Wharf has derived from another service's labels (`declared_by`) are hidden. The
+            // client did not create them, so `docker stack deploy --prune` would remove them.
             !service.removing
                 && service.spec.as_ref().is_none_or(|spec| spec.declared_by.is_none())
                 && super::matches_prefix(&filters, "id", &[&service_id(service)])

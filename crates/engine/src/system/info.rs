@@ -73,7 +73,8 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
     };
     let running = count("running") + count("restarting");
     let paused = count("paused");
-    let runtimes: Vec<&String> = descriptions().next().into_iter().flat_map(|node| &node.runtimes).collect();
+    let runtimes: Vec<&String> =
+        descriptions().next().map_or_else(Vec::new, |node| node.runtimes.iter().collect());
     // Nodes list their default runtime first.
     let default_runtime = runtimes.first().map_or("crun", |name| name.as_str());
     let kernel = descriptions().next().map_or_else(kernel_version, |node| node.kernel.clone());
@@ -169,10 +170,11 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
         "OomKillDisable",
         "LiveRestoreEnabled",
     ];
-    for (names, value) in [(&supported[..], true), (&["Debug", "ExperimentalBuild"][..], false)] {
-        for name in names {
-            info[*name] = Value::Bool(value);
-        }
+    for name in supported {
+        info[name] = Value::Bool(true);
+    }
+    for name in ["Debug", "ExperimentalBuild"] {
+        info[name] = Value::Bool(false);
     }
     info
 }

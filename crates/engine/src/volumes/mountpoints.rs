@@ -36,7 +36,8 @@ impl Mountpoints {
     fn record_request(&self, node: &str) {
         let mut known = self.0.lock();
         let unknown = || (DEFAULT_DATA_DIR.to_owned(), Instant::now());
-        known.entry(node.to_owned()).or_insert_with(unknown).1 = Instant::now();
+        let (_, requested_at) = known.entry(node.to_owned()).or_insert_with(unknown);
+        *requested_at = Instant::now();
     }
 
     fn is_current(&self, node: &str) -> bool {

@@ -1,5 +1,10 @@
-//! Describes the progress of a build as Docker's classic builder does, which runs one instruction after the
-//! other. Wharf builds stages in parallel, and has steps only for instructions that change files.
+//! Describes the progress of a build as Docker's classic builder does: one line such as `Step 3/7 : RUN make`
+//! for every instruction of the Dockerfile, in order.
+//!
+//! Wharf's builder reports something else. It first sends all instructions. It then builds stages in
+//! parallel, and reports a "step" only for an instruction that changes files. So when a step starts, `Steps`
+//! finds its instruction, and prints that line together with the earlier lines of the stage that the client
+//! has not seen, such as `ENV`.
 
 use std::collections::BTreeMap;
 
@@ -131,7 +136,9 @@ impl Steps {
         let last = self.stages.get(index)?.content.instructions.len().checked_sub(1)?;
         // The triggers (`ONBUILD`) of the base image come first, and are not in the Dockerfile. Position 0 is
         // `FROM`.
-        Some((index, last.checked_sub(progress.remaining as usize).filter(|position| *position > 0)?))
+        // `remaining` is the number of instructions after this one, so the position is counted from the end.
+        let position = last.checked_sub(progress.remaining as usize)?;
+        (position > 0).then_some((index, position))
     }
 
     /// Returns lines for the instructions of a stage before `end` that the client has not seen.

@@ -59,6 +59,7 @@ pub(super) fn apply_changes(
     set!(stop_signal, container.stop_signal, non_empty(&after.stop_signal));
     set!(read_only, container.read_only, after.read_only);
     set!(mounts, container.mounts, mounts::convert(&after.mounts, &container.mounts, context.socket)?);
+    // Drop the initial files of bind mounts that the client has removed.
     let is_bound = |mount: &&v1::Mount| matches!(mount.kind, Some(v1::mount::Kind::Bind(_)));
     container
         .initial_files

@@ -11,29 +11,31 @@ use crate::{
     volumes::find_plugin,
 };
 
-/// Converts mounts. Volumes without a name belong to a single task. `known` are the service's present mounts.
+/// Converts mounts. Volumes without a name belong to a single task. `current_mounts` are the service's
+/// present mounts.
 pub(super) fn convert(
     mounts: &[MountRequest],
-    known: &[v1::Mount],
+    current_mounts: &[v1::Mount],
     socket: &str,
 ) -> Result<Vec<v1::Mount>, ApiError> {
     let convert = |mount: &MountRequest| {
-        // Clients see the files of a project as a bind mount, and send it back.
-        let is_same = |known: &&v1::Mount| {
-            let source = match &known.kind {
+        // Docker's API shows Wharf's own kinds of mounts (`Project`, `Directory`) as bind mounts. If the
+        // client sends such a mount back unchanged, the original is kept.
+        let is_same = |current: &&v1::Mount| {
+            let source = match &current.kind {
                 Some(v1::mount::Kind::Project(files)) => &files.source,
                 Some(v1::mount::Kind::Directory(directory)) => &directory.source,
                 _ => return false,
             };
-            known.target == mount.target && *source == mount.source
+            current.target == mount.target && *source == mount.source
         };
-        if let Some(known) = known.iter().find(is_same) {
-            return Ok(known.clone());
+        if let Some(current) = current_mounts.iter().find(is_same) {
+            return Ok(current.clone());
         }
         let mut mount = mount.clone();
-        // `convert_mount` rejects names with placeholders, which only nodes can replace. So such a name is
-        // removed from the mount. The closure returns it as the name of a volume without a source, which is
-        // not checked.
+        // `convert_mount` would reject a name with a placeholder, which only nodes can expand. To bypass that
+        // check, the source is cleared, so that the volume looks anonymous, and the callback that names
+        // anonymous volumes returns the original name.
         let name = has_placeholder(&mount.source).then(|| std::mem::take(&mut mount.source));
         convert_mount(&mount, socket, &mut || name.clone())
     };

@@ -1,4 +1,6 @@
-//! Applies the labels of swarm-cronjob, which make a service a job with a schedule.
+//! Applies the labels of swarm-cronjob (`swarm.cronjob.*`) when a Docker client creates or updates a service.
+//! swarm-cronjob is a separate program that starts Swarm services on a schedule. Wharf does that itself, and
+//! turns a service with these labels into a scheduled job.
 
 use wharf_cluster::model::{RestartCondition, RestartPolicy};
 use wharf_compose::job_labels::cronjob;
@@ -17,17 +19,19 @@ pub(super) fn apply_labels(
     before: &ServiceSpec,
     after: &ServiceSpec,
 ) -> Result<Option<String>, ApiError> {
-    let known = cronjob::parse(&before.labels).ok().flatten();
+    let previous_job = cronjob::parse(&before.labels).ok().flatten();
     let Some(job) = cronjob::parse(&after.labels).map_err(|error| ApiError::invalid(error.to_string()))?
     else {
-        if known.is_some() {
-            (spec.schedule, spec.mode) = (None, Some(convert_mode(&after.mode)?));
+        if previous_job.is_some() {
+            // The client has removed the labels, so the job becomes an ordinary service again.
+            spec.mode = Some(convert_mode(&after.mode)?);
+            spec.schedule = None;
         }
         return Ok(None);
     };
     cronjob::remove_labels(&mut spec.labels);
     // A job that a user has suspended stays so when other settings change.
-    let is_same_job = known.as_ref() == Some(&job) && before.mode == after.mode;
+    let is_same_job = previous_job.as_ref() == Some(&job) && before.mode == after.mode;
     let suspended = is_same_job && spec.schedule.as_ref().is_some_and(|schedule| schedule.suspended);
     spec.schedule = Some(v1::Schedule { suspended, ..(&job.schedule).into() });
     // As with cron, a run that fails is not repeated unless the user says so.

@@ -116,7 +116,10 @@ pub(super) fn has_replaced_tasks(service: &v1::Service) -> bool {
 /// old status for the status of the change. Jobs have none either: `docker` stops waiting for their tasks
 /// when an update is complete.
 fn describe_update_status(service: &v1::Service) -> Option<Value> {
-    let rollout = service.rollout.as_ref().filter(|_| has_replaced_tasks(service) && !is_job(service))?;
+    if !has_replaced_tasks(service) || is_job(service) {
+        return None;
+    }
+    let rollout = service.rollout.as_ref()?;
     let (state, is_over, default_message) = match rollout.state()? {
         RolloutState::Updating => ("updating", false, "update in progress"),
         RolloutState::Paused => ("paused", false, "update paused"),

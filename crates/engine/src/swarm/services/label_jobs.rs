@@ -1,5 +1,10 @@
-//! Creates, changes and removes the jobs that a service declares with ofelia's labels. The cluster itself
-//! removes them with their service.
+//! Keeps scheduled jobs in step with the `ofelia.*` labels of a service that a Docker client creates or
+//! updates.
+//!
+//! ofelia is a cron daemon for Docker that is configured with labels. Wharf runs each such job as a service
+//! of its own, whose `declared_by` names the labelled service. `JobChanges::plan` compares the labels before
+//! and after the request, and `apply` creates, updates and removes the job services. If the labelled service
+//! is removed, the cluster itself removes its jobs.
 
 use wharf_cluster::model::{self, ServiceName};
 use wharf_compose::job_labels::{
@@ -20,12 +25,21 @@ use crate::{
 /// Changes to the jobs of one service.
 #[derive(Default)]
 pub(super) struct JobChanges {
-    /// Full names and specs of new and changed jobs, with their current versions.
-    stored: Vec<(String, v1::ServiceSpec, u64)>,
+    /// New and changed jobs.
+    stored: Vec<StoredJob>,
     /// Full names of the jobs whose labels were removed.
     removed: Vec<String>,
     /// Warnings for the user.
     pub(super) warnings: Vec<String>,
+}
+
+/// Job that has to be created or updated.
+struct StoredJob {
+    /// Full name of the job's service.
+    name: String,
+    spec: v1::ServiceSpec,
+    /// Current version of that service, or 0 if it does not exist.
+    expected_version: u64,
 }
 
 /// Change of a service by a client.
@@ -55,12 +69,13 @@ impl JobChanges {
         let name: ServiceName = change.name.parse().map_err(ApiError::invalid)?;
         let mut services = super::read(engine, Vec::new()).await?;
         services.retain(|service| !service.removing);
-        let to_full_name = |short: &str| format!("{}/{short}", name.stack);
-        let find = |short: &str| services.iter().find(|service| service.name == to_full_name(short));
+        let to_full_name = |short_name: &str| format!("{}/{short_name}", name.stack);
+        let find =
+            |short_name: &str| services.iter().find(|service| service.name == to_full_name(short_name));
         let is_own_job = |service: &v1::Service| {
             service.spec.as_ref().is_some_and(|spec| spec.declared_by.as_deref() == Some(&*name.service))
         };
-        let is_service = |short: &str| find(short).is_some_and(|service| !is_own_job(service));
+        let is_service = |short_name: &str| find(short_name).is_some_and(|service| !is_own_job(service));
         let find_service = |container: &str| ofelia::find_named_service(&name.stack, container, is_service);
         let parse = |spec| {
             ofelia::parse(LabelledService {
@@ -75,23 +90,33 @@ impl JobChanges {
         after.remove_labels(
             &mut spec.template.get_or_insert_default().container.get_or_insert_default().labels,
         );
-        let is_removed =
-            |short: &&String| !after.jobs.contains_key(*short) && find(short).is_some_and(is_own_job);
+        let is_removed = |short_name: &&String| {
+            !after.jobs.contains_key(*short_name) && find(short_name).is_some_and(is_own_job)
+        };
         let mut changes = JobChanges {
             stored: Vec::new(),
-            removed: before.jobs.keys().filter(is_removed).map(|short| to_full_name(short)).collect(),
+            removed: before
+                .jobs
+                .keys()
+                .filter(is_removed)
+                .map(|short_name| to_full_name(short_name))
+                .collect(),
             warnings: after.warnings.iter().map(ToString::to_string).collect(),
         };
-        for (short, job) in &after.jobs {
-            let version = find(short).map_or(0, |service| service.version);
+        for (short_name, job) in &after.jobs {
+            let version = find(short_name).map_or(0, |service| service.version);
             // Before feature level 6, the same label with five fields was stored with other times.
             let stored_times =
-                find(short).and_then(|service| service.schedule()).map(|schedule| &schedule.cron);
+                find(short_name).and_then(|service| service.schedule()).map(|schedule| &schedule.cron);
             let has_new_times = stored_times != job.schedule.as_ref().map(|schedule| &schedule.cron);
-            // A job that a user has suspended stays so when other settings change.
-            if has_new_times || before.jobs.get(short) != Some(job) {
+            // An unchanged job is not stored again, so that it stays suspended if a user has suspended it.
+            if has_new_times || before.jobs.get(short_name) != Some(job) {
                 let job = changes.resolve_names(engine, call, job.clone(), change.references).await?;
-                changes.stored.push((to_full_name(short), job, version));
+                changes.stored.push(StoredJob {
+                    name: to_full_name(short_name),
+                    spec: job,
+                    expected_version: version,
+                });
             }
         }
         Ok(changes)
@@ -116,8 +141,8 @@ impl JobChanges {
     }
 
     pub(super) async fn apply(self, engine: &Engine) -> Result<(), ApiError> {
-        for (name, spec, version) in self.stored {
-            store_service(engine, name, spec, version).await?;
+        for StoredJob { name, spec, expected_version } in self.stored {
+            store_service(engine, name, spec, expected_version).await?;
         }
         for service in self.removed {
             let request = RemoveServiceRequest { request_id: ids::request_id(), service, volumes: false };

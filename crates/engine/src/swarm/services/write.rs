@@ -42,7 +42,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         )));
     }
     let name = full_name(&posted.name, &posted.labels);
-    let (spec, jobs, warnings) = convert(engine, &call, &name, None, posted).await?;
+    let ConvertedService { spec, jobs, warnings } = convert(engine, &call, &name, None, posted).await?;
     // Version 0: the service must not exist.
     let created = store_service(engine, name, spec, 0).await?;
     jobs.apply(engine).await?;
@@ -63,7 +63,8 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
         return Err(ApiError::unsupported("renaming services is not supported"));
     }
     let posted = ServiceSpec { name: current_name, ..posted };
-    let (spec, jobs, warnings) = convert(engine, &call, &service.name, Some(&service), posted).await?;
+    let ConvertedService { spec, jobs, warnings } =
+        convert(engine, &call, &service.name, Some(&service), posted).await?;
     // The jobs come first: after a failure, the service still has its previous labels, so the next attempt
     // finds the changes.
     jobs.apply(engine).await?;
@@ -71,7 +72,16 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     reply::json(StatusCode::OK, &json!({ "Warnings": warnings }))
 }
 
-/// Converts the spec that a client posted, and returns warnings for the user, too. Only settings that differ
+/// Result of `convert`.
+struct ConvertedService {
+    spec: v1::ServiceSpec,
+    /// Changes of the scheduled jobs that the service declares in its labels.
+    jobs: JobChanges,
+    /// Warnings for the user.
+    warnings: Vec<String>,
+}
+
+/// Converts the spec that a client posted, and creates the volumes that it defines. Only settings that differ
 /// from what the API shows of `service` are changed, because the API cannot express all settings.
 async fn convert(
     engine: &Engine,
@@ -79,7 +89,7 @@ async fn convert(
     name: &str,
     service: Option<&v1::Service>,
     mut posted: ServiceSpec,
-) -> Result<(v1::ServiceSpec, JobChanges, Vec<String>), ApiError> {
+) -> Result<ConvertedService, ApiError> {
     let mut names = FileNames::of(service);
     names.add(&posted);
     let references = References::read(engine, names).await?;
@@ -120,7 +130,7 @@ async fn convert(
     let change = ServiceChange { name, before: &shown, after: &posted, references: &references };
     let mut jobs = JobChanges::plan(engine, call, change, &mut spec).await?;
     warnings.append(&mut jobs.warnings);
-    Ok((change::complete_spec(name, spec, posted, &references)?, jobs, warnings))
+    Ok(ConvertedService { spec: change::complete_spec(name, spec, posted, &references)?, jobs, warnings })
 }
 
 fn container_spec(spec: &ServiceSpec) -> ContainerSpec {

@@ -127,7 +127,8 @@ impl<'a> Describer<'a> {
 }
 
 /// Returns the desired state of a task. As in a swarm, tasks of jobs have `complete` instead of `running`,
-/// and tasks that have ended or are on a lost node have `shutdown`. Prometheus keeps all others as targets.
+/// and tasks that have ended or are on a lost node have `shutdown`. Prometheus relies on this: it keeps tasks
+/// with any other desired state as scrape targets.
 pub(super) fn desired_state<'a>(task: &'a v1::Task, service: &v1::Service) -> &'a str {
     let has_ended = match task.state() {
         Some(TaskState::Complete) => !is_job(service),
