@@ -1,4 +1,7 @@
 //! Context of a build: a list of files that is sent to the node, with the digests of their contents.
+//!
+//! The client creates the list (module `scan`). The node validates it, and keeps the contents by digest
+//! (module `store`), so the client uploads only the contents that the node does not have yet.
 
 pub mod scan;
 pub mod store;
@@ -25,7 +28,7 @@ pub struct Entry {
     pub mode: u32,
     /// Modification time in seconds since 1970.
     pub mtime: i64,
-    /// Number of a file with several names (hard links). All names of the file have the same number.
+    /// ID that all hard links to the same file share. `None` for a file with a single name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hard_link: Option<u64>,
 }
@@ -75,7 +78,7 @@ impl ContextManifest {
     /// If the list is invalid.
     pub fn new(entries: impl IntoIterator<Item = Entry>) -> Result<Self, ManifestError> {
         let mut all = BTreeMap::new();
-        // Content and permission bits of the files with several names, by number.
+        // Digest and mode of the first file that was listed with each hard link ID.
         let mut linked_files: BTreeMap<u64, (Digest, u32)> = BTreeMap::new();
         for entry in entries {
             let is_valid = !entry.path.is_empty()
@@ -90,13 +93,16 @@ impl ContextManifest {
             }
             // If a file changed during the scan, its names can have different contents. Such names are not
             // linked to each other.
-            let hard_link = entry.hard_link.filter(|number| match &entry.kind {
-                EntryKind::File { digest, .. } => {
-                    let file = (*digest, entry.mode);
-                    *linked_files.entry(*number).or_insert(file) == file
+            let mut hard_link = None;
+            if let Some(link_id) = entry.hard_link
+                && let EntryKind::File { digest, .. } = &entry.kind
+            {
+                let this_file = (*digest, entry.mode);
+                let first_file = *linked_files.entry(link_id).or_insert(this_file);
+                if this_file == first_file {
+                    hard_link = Some(link_id);
                 }
-                EntryKind::Directory | EntryKind::Link(_) => false,
-            });
+            }
             all.insert(entry.path.clone(), Entry { mode: entry.mode & 0o7777, hard_link, ..entry });
         }
         for path in all.keys() {

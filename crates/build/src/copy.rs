@@ -1,4 +1,8 @@
 //! Selects the files of `COPY` and `ADD`, computes their part of the cache key, and writes them.
+//!
+//! The module `select` turns the sources of an instruction into [`TargetFiles`], and the module `root` writes
+//! these into the image. The target of a file is its path below the instruction's destination: for `COPY src
+//! /app`, the file `src/lib/a.rs` has the target `lib/a.rs`.
 
 pub(crate) mod root;
 mod select;
@@ -87,8 +91,7 @@ impl TargetFiles {
             }
             match &node.kind {
                 NodeKind::File(content) => key.add_text("content").add_digest(&content.digest()?),
-                // The text is an earlier name of directories. Another text would make all cached results
-                // unusable.
+                // Changing this text would invalidate all cached results.
                 NodeKind::Directory => key.add_text("folder"),
                 NodeKind::Link(target) => key.add_text("link").add_text(target),
                 NodeKind::Device(kind, number) => {

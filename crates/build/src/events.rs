@@ -11,7 +11,7 @@ pub enum Event {
         step: u32,
         /// Description of the step.
         name: String,
-        /// Action of the step. Only handlers on the node learn it.
+        /// Action of the step. It is not serialized, so it is `None` outside the node.
         #[serde(skip)]
         work: Option<StepWork>,
     },

@@ -1,5 +1,10 @@
 //! Builds images. Stages run in parallel. Each step runs in a new root file system, unless its result is in
 //! the cache.
+//!
+//! This file defines the interface: a [`Builder`] turns a [`BuildSpec`] into a [`BuiltImage`], and runs the
+//! commands of `RUN` through a [`ContainerRunner`] that the caller provides. The build itself is in the
+//! submodules: `platforms` (once for each platform), `job` (all stages), `stage` (the steps of a stage), and
+//! `run_step` and `copy_step`.
 
 mod cache;
 mod cache_mounts;
@@ -261,9 +266,10 @@ impl Builder {
     pub async fn delete_caches(&self, unused_for: Duration) -> std::io::Result<u64> {
         let inner = self.inner.clone();
         let delete = move || {
-            // Deleting a cache needs a new directory, for which a full disk has room only after this step.
-            let of_contexts = inner.files.remove_unused(unused_for)?;
-            Ok(of_contexts + inner.cache_mount_leases.delete_unused(&inner.cache_mounts)?)
+            // Context files are deleted first, because deleting a cache mount creates a temporary directory,
+            // which fails on a full disk.
+            let freed_context_bytes = inner.files.remove_unused(unused_for)?;
+            Ok(freed_context_bytes + inner.cache_mount_leases.delete_unused(&inner.cache_mounts)?)
         };
         tokio::task::spawn_blocking(delete).await?
     }
@@ -273,13 +279,14 @@ impl Builder {
         &self.images
     }
 
-    /// Returns the same builder, for users who may not use the cluster's logins.
+    /// Returns a handle to the same builder whose pulls do not use the cluster's registry logins. It is for
+    /// users who may not use these logins.
     #[must_use]
     pub fn for_machine_users(self) -> Self {
         Builder { images: self.images.for_machine_users(), inner: self.inner }
     }
 
-    /// Removes root file systems that an earlier process has left.
+    /// Removes the temporary root file systems of builds that an earlier process did not finish.
     ///
     /// # Errors
     /// If the root file systems cannot be listed or removed.

@@ -147,6 +147,7 @@ impl Scanner<'_, '_> {
         name.to_owned()
     }
 
+    /// Reads an expression after its `${`, up to and including the `}`, and returns its value.
     fn read_braced_variable(&mut self) -> Result<String> {
         self.depth += 1;
         ensure!(self.depth <= MAX_DEPTH, "variables are nested too deeply");
@@ -168,6 +169,7 @@ impl Scanner<'_, '_> {
                 let word = self.read_until(&['}'], Escapes::Remove)?;
                 apply_modifier(&name, value, modifier, word)?
             }
+            // `${x#prefix}` and `${x%suffix}` remove the shortest match, `##` and `%%` the longest.
             Some(operator @ ('#' | '%')) => {
                 let edge = if operator == '#' { Edge::Start } else { Edge::End };
                 let mut preference = Preference::Shortest;
@@ -178,6 +180,7 @@ impl Scanner<'_, '_> {
                 let pattern = self.read_until(&['}'], Escapes::Keep)?;
                 ValuePattern::parse(&pattern).remove(&value.unwrap_or_default(), edge, preference)?
             }
+            // `${x/pattern/text}` replaces the first match, `${x//pattern/text}` all matches.
             Some('/') => {
                 let all = self.peek() == Some('/');
                 if all {

@@ -1,4 +1,5 @@
-//! Addresses of Git repositories in `ADD`, by the rules of BuildKit.
+//! Parses the addresses of Git repositories in `ADD`, by the rules of BuildKit. Examples:
+//! `https://host/app.git#v1:docs`, `https://host/app.git?tag=v1&subdir=docs` and `git@host:app.git`.
 
 use anyhow::{Context, Result, anyhow, bail};
 
@@ -52,8 +53,8 @@ impl GitSource {
         };
         source.apply_query(query)?;
         source.directory = resolve_path("/", &source.directory).split_off(1);
-        if let Some(reference) =
-            source.reference.as_deref().filter(|reference| !is_valid_reference(reference))
+        if let Some(reference) = &source.reference
+            && !is_valid_reference(reference)
         {
             bail!("{reference:.100?} is not the name of a branch, tag or commit");
         }
@@ -145,12 +146,13 @@ impl GitSource {
 
 /// Returns whether a text has the form `USER@HOST:PATH`, as for `scp`.
 fn is_scp_address(text: &str) -> bool {
-    let is_name = |name: &str, others: &[u8]| {
+    let is_name = |name: &str, punctuation: &[u8]| {
         name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
-            && name.bytes().all(|b| b.is_ascii_alphanumeric() || others.contains(&b))
+            && name.bytes().all(|b| b.is_ascii_alphanumeric() || punctuation.contains(&b))
     };
-    let parts = text.split_once('@').and_then(|(user, rest)| Some((user, rest.split_once(':')?)));
-    parts.is_some_and(|(user, (host, _))| is_name(user, b"-_") && is_name(host, b"-."))
+    let Some((user, host_and_path)) = text.split_once('@') else { return false };
+    let Some((host, _path)) = host_and_path.split_once(':') else { return false };
+    is_name(user, b"-_") && is_name(host, b"-.")
 }
 
 /// Returns whether a text can be a reference. Other texts could be read as options or patterns by `git`.

@@ -1,4 +1,8 @@
 //! Graph of a build: the stages to build, their bases and their dependencies.
+//!
+//! A name in `FROM`, `COPY --from` or `RUN --mount=from=` refers to a named context (`--build-context`), an
+//! earlier stage or an image, in this order of precedence. [`BuildGraph::new`] resolves these names, and
+//! marks the stages that the target stage depends on. Only these stages are built.
 
 pub mod evaluate;
 mod scope;
@@ -122,19 +126,7 @@ impl BuildGraph {
     /// # Errors
     /// If a stage refers to a base or source that does not exist.
     pub fn new(file: &Dockerfile, options: &GraphOptions) -> DockerfileResult<Self> {
-        let mut globals = new_platform_args(options);
-        for located in &file.args {
-            let Instruction::Arg(args) = &located.instruction else { continue };
-            for (name, default) in args {
-                let scope = Scope { escape: file.escape, variables: &globals };
-                let value = match (options.args.get(name), default) {
-                    (Some(given), _) => given.clone(),
-                    (None, Some(default)) => scope.expand_word(default, located.line)?,
-                    (None, None) => continue,
-                };
-                globals.insert(name.clone(), value);
-            }
-        }
+        let globals = evaluate_global_args(file, options)?;
         let mut graph = BuildGraph {
             stages: Vec::with_capacity(file.stages.len()),
             target: 0,
@@ -259,7 +251,7 @@ impl BuildGraph {
     /// Returns the named context for a stage or image name. `:latest` is ignored.
     fn find_context(&self, name: &str) -> Option<(&String, &NamedContext)> {
         let normalise_name = |name: &str| name.strip_suffix(":latest").unwrap_or(name).to_ascii_lowercase();
-        self.contexts.iter().find(|(given, _)| normalise_name(given) == normalise_name(name))
+        self.contexts.iter().find(|(context_name, _)| normalise_name(context_name) == normalise_name(name))
     }
 
     /// Resolves the value of `--from` in stage `index`.
@@ -270,8 +262,8 @@ impl BuildGraph {
         line: usize,
     ) -> DockerfileResult<Origin> {
         let Some(from) = from else { return Ok(Origin::Context(None)) };
-        if let Some((name, given)) = self.find_context(from) {
-            return Ok(match given {
+        if let Some((name, context)) = self.find_context(from) {
+            return Ok(match context {
                 NamedContext::Directory => Origin::Context(Some(name.clone())),
                 NamedContext::Image(image) => Origin::Image(image.clone()),
             });
@@ -279,10 +271,10 @@ impl BuildGraph {
         if let Some(stage) = self.find_stage(from, index) {
             return Ok(Origin::Stage(stage));
         }
-        // A stage cannot copy from itself or from a later one. An image with the same name would be somebody
-        // else's.
-        let mut other_names = self.stage_names.iter().skip(index).flatten();
-        if from.parse::<usize>().is_ok() || other_names.any(|name| name.eq_ignore_ascii_case(from)) {
+        // A stage cannot copy from itself or from a later stage. This is an error, because treating the name
+        // as an image would pull an unrelated image that happens to have this name.
+        let mut own_and_later_names = self.stage_names.iter().skip(index).flatten();
+        if from.parse::<usize>().is_ok() || own_and_later_names.any(|name| name.eq_ignore_ascii_case(from)) {
             let message =
                 format!("there is no earlier stage {from}: define it before the stage that uses it");
             return Err(DockerfileError::new(line, message));
@@ -360,6 +352,28 @@ pub fn find_copied_sources(instruction: &Instruction) -> Vec<String> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns the predefined platform arguments, and the values of the `ARG` instructions before the first
+/// stage.
+fn evaluate_global_args(
+    file: &Dockerfile,
+    options: &GraphOptions,
+) -> DockerfileResult<BTreeMap<String, String>> {
+    let mut globals = new_platform_args(options);
+    for located in &file.args {
+        let Instruction::Arg(args) = &located.instruction else { continue };
+        for (name, default) in args {
+            let scope = Scope { escape: file.escape, variables: &globals };
+            let value = match (options.args.get(name), default) {
+                (Some(build_arg), _) => build_arg.clone(),
+                (None, Some(default)) => scope.expand_word(default, located.line)?,
+                (None, None) => continue,
+            };
+            globals.insert(name.clone(), value);
+        }
+    }
+    Ok(globals)
 }
 
 fn new_platform_args(options: &GraphOptions) -> BTreeMap<String, String> {

@@ -1,4 +1,9 @@
 //! Parses `.dockerignore`, and matches paths against its patterns.
+//!
+//! A pattern excludes the paths that it matches, and everything below them. A pattern with a leading `!` is
+//! an exception, which includes paths again. Each pattern is compiled into tokens, and matched like a
+//! nondeterministic finite automaton (NFA): the matcher tracks all positions in the pattern that the path so
+//! far can reach. So no pattern causes exponential backtracking.
 
 use anyhow::{Result, bail};
 
@@ -76,7 +81,8 @@ impl IgnorePatterns {
     pub fn excludes(&self, path: &str) -> bool {
         let mut excluded = false;
         for rule in &self.rules {
-            // Rules that would not change the result are skipped.
+            // Only an exception can change an excluded path, and only a normal rule can change an included
+            // path.
             if excluded == rule.is_exception && matches_path_or_parent(&rule.pattern, path) {
                 excluded = !rule.is_exception;
             }
@@ -169,7 +175,7 @@ impl<'a> Matcher<'a> {
         };
         matcher.matched[0] = true;
         for (i, token) in pattern.iter().enumerate() {
-            matcher.skip_token(i, token);
+            matcher.try_empty_match(i, token);
         }
         matcher
     }
@@ -182,25 +188,27 @@ impl<'a> Matcher<'a> {
     /// Adds a character. Returns whether the pattern can still match.
     fn advance(&mut self, c: char) -> bool {
         let mut can_match = false;
-        // `before` and `after` are the values of `matched[i]` and `matched[i + 1]` before this character.
-        let mut before = std::mem::take(&mut self.matched[0]);
+        // Whether the path, without `c`, ended just before token `i`.
+        let mut was_before_token = std::mem::take(&mut self.matched[0]);
         for (i, token) in self.pattern.iter().enumerate() {
-            let after = self.matched[i + 1];
+            let was_after_token = self.matched[i + 1];
             self.matched[i + 1] = match token {
-                Token::Piece(Piece::AnyText) => after && c != '/',
-                Token::Piece(piece) => before && piece.matches_char(c, |c| c != '/'),
+                // `*` extends its match by any character except `/`.
+                Token::Piece(Piece::AnyText) => was_after_token && c != '/',
+                Token::Piece(piece) => was_before_token && piece.matches_char(c, |c| c != '/'),
+                // `**/` can end after each `/`.
                 Token::Directories => self.in_directories[i] && c == '/',
-                Token::Anything => after,
+                Token::Anything => was_after_token,
             };
-            self.skip_token(i, token);
+            self.try_empty_match(i, token);
             can_match |= self.matched[i + 1] || self.in_directories[i];
-            before = after;
+            was_before_token = was_after_token;
         }
         can_match
     }
 
-    /// Lets token `i` match no characters, if this type of token can do so.
-    fn skip_token(&mut self, i: usize, token: &Token) {
+    /// Marks token `i` as matched if the tokens before it have matched, and it can match the empty string.
+    fn try_empty_match(&mut self, i: usize, token: &Token) {
         if !self.matched[i] {
             return;
         }

@@ -37,12 +37,12 @@ impl PlainProgress {
                 self.switch_step(*step) + &lines
             }
             Event::Done { step, cached, millis } => {
-                self.close_step(*step)
-                    + &if *cached {
-                        format!("#{step} CACHED\n")
-                    } else {
-                        format!("#{step} DONE {}.{}s\n", millis / 1000, millis % 1000 / 100)
-                    }
+                let outcome = if *cached {
+                    format!("#{step} CACHED\n")
+                } else {
+                    format!("#{step} DONE {}.{}s\n", millis / 1000, millis % 1000 / 100)
+                };
+                self.close_step(*step) + &outcome
             }
             Event::Failed { step, message } => {
                 self.close_step(*step) + &format!("#{step} ERROR: {}\n", remove_control_characters(message))

@@ -12,8 +12,8 @@ use crate::dockerfile::RunNetwork;
 pub struct CommandSettings {
     /// Network for `RUN` instructions that do not set one.
     pub network: RunNetwork,
-    /// Let instructions choose the node's network, as BuildKit's entitlement `network.host` does. They also
-    /// may if `network` is that network.
+    /// Allows `RUN --network=host`, like BuildKit's entitlement `network.host`. It is also allowed if
+    /// `network` is [`RunNetwork::Host`].
     pub allow_host_network: bool,
     /// Additional entries of `/etc/hosts`. The address `host-gateway` means the node.
     pub hosts: Vec<(String, String)>,

@@ -1,4 +1,7 @@
 //! Common view of files to copy from: a context or a mounted root file system.
+//!
+//! Both are untrusted, so this module resolves symbolic links itself, as if the tree were the root directory:
+//! neither an absolute link nor `..` can lead out of it.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,8 @@
 //! Client side of a build context: finds the files that `.dockerignore` does not exclude, and computes their
 //! digests.
+//!
+//! Hashing a large context is slow, so a [`DigestCache`] keeps the digests between builds. A file is read
+//! again only if its size, times or inode have changed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -31,7 +34,7 @@ fn name_error(path: &Path) -> anyhow::Error {
 /// Digest of a file with the attributes that it had. If these attributes are unchanged, the digest is still
 /// valid. Times are in seconds and nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct KnownFile {
+struct CachedDigest {
     size: u64,
     mtime: (i64, i64),
     ctime: (i64, i64),
@@ -43,7 +46,7 @@ struct KnownFile {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct DigestCache {
     /// Files by path in the context.
-    known: BTreeMap<String, KnownFile>,
+    known: BTreeMap<String, CachedDigest>,
     /// Set if the digests differ from the stored ones.
     #[serde(skip)]
     changed: bool,
@@ -121,13 +124,13 @@ pub fn scan(root: &Path, ignore: &IgnorePatterns, digests: &mut DigestCache) -> 
 struct Walk<'a> {
     ignore: &'a IgnorePatterns,
     /// Digests from earlier scans, by path.
-    previous: BTreeMap<String, KnownFile>,
+    previous: BTreeMap<String, CachedDigest>,
     /// Digests to keep for the next scan, by path.
-    current: BTreeMap<String, KnownFile>,
+    current: BTreeMap<String, CachedDigest>,
     entries: Vec<Entry>,
     /// Number of files whose content was read.
     read_files: usize,
-    /// Numbers of the files with several names, by device and inode.
+    /// IDs for [`Entry::hard_link`], by device and inode.
     hard_links: BTreeMap<(u64, u64), u64>,
     /// Start of the scan in seconds since 1970.
     started_at: i64,
@@ -142,17 +145,14 @@ impl Walk<'_> {
         for child in fs::read_dir(path).map_err(read_error(path))? {
             let child = child.map_err(read_error(path))?.path();
             let base = child.file_name().and_then(|base| base.to_str());
-            let name = match (base, name) {
-                (None, _) => {
-                    // The files in an excluded directory are not sent, so they can have any name.
-                    if excluded {
-                        continue;
-                    }
-                    return Err(name_error(&child));
+            let Some(base) = base else {
+                // The files in an excluded directory are not sent, so they can have any name.
+                if excluded {
+                    continue;
                 }
-                (Some(base), "") => base.to_owned(),
-                (Some(base), name) => format!("{name}/{base}"),
+                return Err(name_error(&child));
             };
+            let name = if name.is_empty() { base.to_owned() } else { format!("{name}/{base}") };
             children.push((name, child));
         }
         children.sort();
@@ -165,7 +165,9 @@ impl Walk<'_> {
             if metadata.is_dir() {
                 let position = self.entries.len();
                 self.scan_directory(&path, &name, excluded)?;
-                if !excluded || self.entries.len() > position {
+                let has_included_files = self.entries.len() > position;
+                if !excluded || has_included_files {
+                    // A directory is listed before its content.
                     self.entries.insert(position, new_entry(name, EntryKind::Directory, &metadata));
                 }
             } else if !excluded {
@@ -198,8 +200,9 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Returns the digest and the size of a file, from the cache if the file is unchanged.
     fn find_digest(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<(Digest, u64)> {
-        let new_known_file = |digest| KnownFile {
+        let new_cache_entry = |digest| CachedDigest {
             size: metadata.size(),
             mtime: (metadata.mtime(), metadata.mtime_nsec()),
             ctime: (metadata.ctime(), metadata.ctime_nsec()),
@@ -207,7 +210,7 @@ impl Walk<'_> {
             digest,
         };
         if let Some(previous) = self.previous.get(name)
-            && *previous == new_known_file(previous.digest)
+            && *previous == new_cache_entry(previous.digest)
         {
             self.current.insert(name.to_owned(), previous.clone());
             return Ok((previous.digest, previous.size));
@@ -218,7 +221,7 @@ impl Walk<'_> {
         // The digest is not stored if the file changed within the last second or while it was read, because
         // the file could change again without a new modification time.
         if metadata.mtime() < self.started_at - 1 && size == metadata.size() {
-            self.current.insert(name.to_owned(), new_known_file(digest));
+            self.current.insert(name.to_owned(), new_cache_entry(digest));
         }
         Ok((digest, size))
     }

@@ -43,7 +43,7 @@ impl FileStore {
     pub fn contains(&self, digest: &Digest, size: u64) -> bool {
         let Ok(file) = File::open(self.path(digest)) else { return false };
         // Contents are written without fsync, so they can be truncated after a power failure.
-        if file.metadata().map_or(true, |metadata| metadata.len() != size) {
+        if !file.metadata().is_ok_and(|metadata| metadata.len() == size) {
             return false;
         }
         // The time of the last use only affects the order of removal.
@@ -85,6 +85,8 @@ impl FileStore {
         self.remove_oldest(0, unused_for)
     }
 
+    /// Removes files, the least recently used first. Stops when at most `limit` bytes remain, or at the first
+    /// file that was used within `unused_for`. The modification time of a file is the time of its last use.
     fn remove_oldest(&self, limit: u64, unused_for: Duration) -> io::Result<u64> {
         let mut files = Vec::new();
         for directory in fs::read_dir(&self.root)? {

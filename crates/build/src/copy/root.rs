@@ -1,5 +1,9 @@
-//! Writes files to an untrusted root file system. Symbolic links in it cannot redirect a write to a path
-//! outside.
+//! Writes the files of `COPY` and `ADD` into the root file system of the image that is being built.
+//!
+//! That file system is untrusted: a base image or a `RUN` step can leave a symbolic link such as `/app ->
+//! /etc`, which must not redirect a write to the node's own `/etc`. So paths are opened with `open_in_root`,
+//! which resolves links as if the process were chrooted, and files are created relative to the descriptor of
+//! their parent directory.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -131,13 +135,17 @@ impl TargetRoot {
                 directories.push((path, target_file.node.mtime));
                 continue;
             }
-            let first = target_file.link_to.as_ref().map(|first| join_path(options.destination, first));
-            match first {
-                // The file was selected twice.
-                Some(first) if first == path => {}
-                Some(first) if self.create_hard_link(&first, &path, options).map_err(add_path)? => {}
-                _ => self.write_file(&path, &target_file.node, options).map_err(add_path)?,
+            if let Some(link_target) = &target_file.link_to {
+                let link_target = join_path(options.destination, link_target);
+                let is_selected_twice = link_target == path;
+                if is_selected_twice
+                    || self.create_hard_link(&link_target, &path, options).map_err(add_path)?
+                {
+                    continue;
+                }
+                // The link could not be created, so the file is copied instead.
             }
+            self.write_file(&path, &target_file.node, options).map_err(add_path)?;
         }
         for archive in &target_files.archives {
             self.unpack_archive(archive, options)?;
@@ -258,8 +266,8 @@ impl TargetRoot {
             .map_err(io::Error::other)?;
         let mut found = Vec::new();
         // Directories that are not listed yet, with their depth.
-        let mut waiting = vec![(String::new(), 0)];
-        while let Some((parent, depth)) = waiting.pop() {
+        let mut unlisted_directories = vec![(String::new(), 0)];
+        while let Some((parent, depth)) = unlisted_directories.pop() {
             if depth > MAX_DEPTH {
                 return Err(io::Error::other("the archive's directories are nested too deeply"));
             }
@@ -268,7 +276,7 @@ impl TargetRoot {
                 let path = if parent.is_empty() { name } else { format!("{parent}/{name}") };
                 let Some(node) = inspect_file(&directory.path().join(&path))? else { continue };
                 if node.kind == NodeKind::Directory {
-                    waiting.push((path.clone(), depth + 1));
+                    unlisted_directories.push((path.clone(), depth + 1));
                 }
                 found.push((path, node));
             }

@@ -1,4 +1,13 @@
-//! Finds the files that the sources of a `COPY` or `ADD` instruction refer to.
+//! Finds the files that the sources of a `COPY` or `ADD` instruction refer to, and their targets: the paths
+//! that they get below the destination.
+//!
+//! | source | target |
+//! |---|---|
+//! | directory `a/b` with the file `c` | `c`, because only the content of a directory is copied |
+//! | file `a/b`, into a directory | `b` |
+//! | file `a/b`, to a file name | empty, which means the destination itself |
+//! | file `a/b` with `--parents` | `a/b` |
+//! | file `a/./b/c` with `--parents` | `b/c`; the omitted part `a` is called the pivot |
 
 use std::fs::File;
 use std::io;
@@ -32,24 +41,14 @@ pub(crate) fn add_source(
     source: &str,
     target_files: &mut TargetFiles,
 ) -> Result<()> {
-    let add_source_name = || source.to_owned();
+    let error_context = || source.to_owned();
     // With `--parents`, only the directories after `/./` are kept. The path before `/./` is called pivot.
     let (pivot, tail) = match source.split_once("/./") {
         Some((pivot, tail)) if selection.keep_parents => (normalise_path(pivot), tail),
         _ => (String::new(), source),
     };
     let source_path = join_path(&pivot, &normalise_path(tail));
-    let paths = if pattern::has_wildcards(&source_path) {
-        let mut found = Vec::new();
-        expand_pattern(selection.tree, "", &source_path, &mut found).with_context(add_source_name)?;
-        // An escaped wildcard is part of a name, which must exist.
-        if found.is_empty() && !pattern::has_unescaped_wildcards(&source_path) {
-            bail!(describe_missing_source(source));
-        }
-        found
-    } else {
-        vec![source_path]
-    };
+    let paths = list_matching_paths(selection.tree, source, source_path)?;
     let has_several_paths = paths.len() > 1;
     let mut links = HardLinks::default();
     for path in paths {
@@ -58,12 +57,12 @@ pub(crate) fn add_source(
         if !selection.keep_parents {
             links = HardLinks::default();
         }
-        let found = selection.tree.resolve(&path).with_context(add_source_name)?;
+        let found = selection.tree.resolve(&path).with_context(error_context)?;
         let (resolved_path, node) = found.with_context(|| describe_missing_source(source))?;
         let file_name = path.rsplit('/').next().unwrap_or_default().to_owned();
         if node.kind == NodeKind::Directory {
             let target = if selection.keep_parents {
-                add_parents(selection, &path, &pivot, target_files).with_context(add_source_name)?;
+                add_parents(selection, &path, &pivot, target_files).with_context(error_context)?;
                 strip_pivot(&path, &pivot)
             } else {
                 let target = String::new();
@@ -76,7 +75,7 @@ pub(crate) fn add_source(
                 target
             };
             let directory = SourceDirectory { selection, path: &resolved_path, target: &target };
-            directory.add_content("", &mut links, target_files).with_context(add_source_name)?;
+            directory.add_content("", &mut links, target_files).with_context(error_context)?;
             continue;
         }
         if selection.exclude.excludes(&file_name) {
@@ -84,13 +83,13 @@ pub(crate) fn add_source(
         }
         if selection.unpack_archives
             && let NodeKind::File(content) = &node.kind
-            && is_archive(content).with_context(add_source_name)?
+            && is_archive(content).with_context(error_context)?
         {
             target_files.archives.push(content.clone());
             continue;
         }
         let target = if selection.keep_parents {
-            add_parents(selection, &path, &pivot, target_files).with_context(add_source_name)?;
+            add_parents(selection, &path, &pivot, target_files).with_context(error_context)?;
             strip_pivot(&path, &pivot)
         } else if selection.into_directory || has_several_paths {
             file_name
@@ -100,6 +99,20 @@ pub(crate) fn add_source(
         target_files.files.push(links.new_file(target, node));
     }
     Ok(())
+}
+
+/// Expands the wildcards in `source_path`. `source` is the text in the Dockerfile, for errors.
+fn list_matching_paths(tree: &FileTree<'_>, source: &str, source_path: String) -> Result<Vec<String>> {
+    if !pattern::has_wildcards(&source_path) {
+        return Ok(vec![source_path]);
+    }
+    let mut paths = Vec::new();
+    expand_pattern(tree, "", &source_path, &mut paths).with_context(|| source.to_owned())?;
+    // An escaped wildcard is part of a name, which must exist.
+    if paths.is_empty() && !pattern::has_unescaped_wildcards(&source_path) {
+        bail!(describe_missing_source(source));
+    }
+    Ok(paths)
 }
 
 fn describe_missing_source(source: &str) -> String {
@@ -194,7 +207,9 @@ impl SourceDirectory<'_> {
     }
 }
 
-/// Finds the paths below a directory that match a pattern, in sorted order.
+/// Adds the paths below a directory that match a pattern to `found`, in sorted order. Each level of the
+/// recursion handles the first component of the pattern, which is `**` (any number of directories), a literal
+/// name, or a name with wildcards.
 fn expand_pattern(
     tree: &FileTree<'_>,
     directory: &str,

@@ -143,7 +143,8 @@ impl Mount {
         }
         let kind = options.take_text("type").unwrap_or_else(|| "bind".into());
         let target = options.take_first_text(&["target", "dst", "destination"]);
-        let read_only = options.take_read_only(!matches!(kind.as_str(), "cache" | "tmpfs"))?;
+        let is_writable_by_default = matches!(kind.as_str(), "cache" | "tmpfs");
+        let read_only = options.take_read_only(!is_writable_by_default)?;
         let kind = match kind.as_str() {
             "bind" => {
                 let source = options.take_first_text(&["source", "src"]).unwrap_or_else(|| "/".into());
@@ -171,6 +172,7 @@ impl Mount {
                 MountKind::Tmpfs { size, read_only }
             }
             "secret" => {
+                // The default ID is the file name of the target.
                 let id = options.take_first_text(&["id", "source", "src"]);
                 let id =
                     id.or_else(|| target.as_deref().and_then(|t| t.rsplit('/').next()).map(str::to_owned));
@@ -222,8 +224,8 @@ impl RemainingOptions {
         self.take(key)?.value
     }
 
-    /// Removes an option that has several names, also if several of them are given. Returns the value of the
-    /// first one.
+    /// Removes all aliases of an option, such as `source` and `src`. Returns the value of the first alias in
+    /// `keys` that has a value.
     fn take_first_text(&mut self, keys: &[&str]) -> Option<String> {
         keys.iter().fold(None, |found, key| found.or(self.take_text(key)))
     }
@@ -233,7 +235,7 @@ impl RemainingOptions {
     }
 
     /// Removes the options that allow or forbid writes, and returns whether the mount is read-only. As with
-    /// BuildKit, every type of mount accepts them, and the last one counts. They have no effect on secrets
+    /// BuildKit, every type of mount accepts them, and the last option wins. They have no effect on secrets
     /// and SSH agents.
     fn take_read_only(&mut self, default: bool) -> Result<bool> {
         let mut read_only = default;

@@ -1,4 +1,6 @@
-//! Parses the instructions of a Dockerfile.
+//! Parses a single instruction of a Dockerfile, after the module `source` has joined its lines and extracted
+//! its heredocs. Variables are not replaced here. In all functions, `rest` is the text of the instruction
+//! that is not parsed yet.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
@@ -52,7 +54,7 @@ pub(super) fn parse_instruction(line: &LogicalLine, escape: char) -> DockerfileR
     Ok(ParsedInstruction::Other(LocatedInstruction { line: line.line, text: line.text.clone(), instruction }))
 }
 
-/// Parses a trigger, which is an instruction that a base image contains.
+/// Parses a trigger: an instruction that `ONBUILD` has stored in a base image.
 pub(crate) fn parse_trigger(text: &str) -> Result<LocatedInstruction> {
     let read = source::split_instructions(text).map_err(|e| anyhow!(e.message))?;
     let [line] = read.lines.as_slice() else {
@@ -69,8 +71,8 @@ pub(crate) fn parse_trigger(text: &str) -> Result<LocatedInstruction> {
 fn parse_arguments(keyword: &str, rest: &str, heredocs: &[Heredoc], escape: char) -> Result<Instruction> {
     if !KEYWORDS.contains(&keyword) {
         // Similar words differ by one inserted, deleted, changed or swapped character.
-        let meant = KEYWORDS.iter().find(|known| strsim::osa_distance(known, keyword) <= 1);
-        let hint = meant.map_or_else(String::new, |known| format!("; did you mean {known}?"));
+        let suggestion = KEYWORDS.iter().find(|known| strsim::osa_distance(known, keyword) <= 1);
+        let hint = suggestion.map_or_else(String::new, |known| format!("; did you mean {known}?"));
         bail!("unknown instruction {keyword:.40}{hint}");
     }
     ensure!(!rest.is_empty(), "{keyword} requires an argument");
@@ -214,11 +216,40 @@ fn parse_copy(
     heredocs: &[Heredoc],
     escape: char,
 ) -> Result<CopyInstruction> {
-    // Flags that each instruction supports.
-    const COPY: [&str; 6] = ["from", "chown", "chmod", "link", "exclude", "parents"];
-    const ADD: [&str; 8] =
+    let mut copy = parse_copy_flags(keyword, flags)?;
+    let mut words = match words::parse_json_list(rest) {
+        Some(words) => words,
+        // Words can be quoted only if the instruction has heredocs. Without heredocs, quotes are part of the
+        // file names.
+        None if heredocs.is_empty() => words::split_list(rest),
+        None => words::split_heredoc_words(rest, escape),
+    };
+    copy.destination = words.pop().unwrap_or_default();
+    if words.is_empty() || copy.destination.is_empty() {
+        bail!("{keyword} requires at least one source and a destination");
+    }
+    let mut heredocs = heredocs.iter();
+    for word in words {
+        // With a descriptor (`3<<EOF`), a heredoc has a meaning only in `RUN`.
+        let starts_heredoc = HeredocStart::parse(&word).is_some_and(|start| !start.has_descriptor);
+        if starts_heredoc && let Some(heredoc) = heredocs.next() {
+            copy.sources.push(CopyInstructionSource::Heredoc(heredoc.clone()));
+        } else {
+            copy.sources.push(CopyInstructionSource::Path(word));
+        }
+    }
+    if HeredocStart::parse(&copy.destination).is_some() {
+        bail!("a heredoc cannot be the destination of {keyword}");
+    }
+    Ok(copy)
+}
+
+/// Parses the flags of `COPY` or `ADD`. The result has no sources and no destination yet.
+fn parse_copy_flags(keyword: &str, flags: Vec<Flag>) -> Result<CopyInstruction> {
+    const COPY_FLAGS: [&str; 6] = ["from", "chown", "chmod", "link", "exclude", "parents"];
+    const ADD_FLAGS: [&str; 8] =
         ["chown", "chmod", "link", "exclude", "checksum", "keep-git-dir", "unpack", "parents"];
-    let known: &[&str] = if keyword == "COPY" { &COPY } else { &ADD };
+    let known: &[&str] = if keyword == "COPY" { &COPY_FLAGS } else { &ADD_FLAGS };
     let mut copy = CopyInstruction::default();
     for Flag { name, value } in flags {
         ensure!(known.contains(&name.as_str()), unknown_flag_message(keyword, &name, known));
@@ -249,36 +280,6 @@ fn parse_copy(
                 }
             }
         }
-    }
-    let mut words = match words::parse_json_list(rest) {
-        Some(words) => words,
-        None => {
-            // Words can be quoted only if the instruction has heredocs. Without heredocs, quotes are part of
-            // the file names.
-            if heredocs.is_empty() {
-                words::split_list(rest)
-            } else {
-                words::split_heredoc_words(rest, escape)
-            }
-        }
-    };
-    let destination = words.pop().filter(|_| !words.is_empty());
-    copy.destination = destination
-        .filter(|d| !d.is_empty())
-        .with_context(|| format!("{keyword} requires at least one source and a destination"))?;
-    let mut heredocs = heredocs.iter();
-    for word in words {
-        copy.sources.push(match HeredocStart::parse(&word) {
-            // With a descriptor (`3<<EOF`), a heredoc has a meaning only in `RUN`.
-            Some(start) if !start.has_descriptor => match heredocs.next() {
-                Some(doc) => CopyInstructionSource::Heredoc(doc.clone()),
-                None => CopyInstructionSource::Path(word),
-            },
-            _ => CopyInstructionSource::Path(word),
-        });
-    }
-    if HeredocStart::parse(&copy.destination).is_some() {
-        bail!("a heredoc cannot be the destination of {keyword}");
     }
     Ok(copy)
 }

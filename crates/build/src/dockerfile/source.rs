@@ -55,30 +55,15 @@ pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText>
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines: Vec<&str> = text.lines().collect();
     let mut source = DockerfileText { escape: '\\', lines: Vec::new(), notes: Vec::new() };
+    // Index of the first line that is not read yet.
     let mut next = read_directives(&lines, &mut source)?;
     while next < lines.len() {
-        let first = lines[next].trim_start();
-        if first.is_empty() || first.starts_with('#') {
+        if is_blank_or_comment(lines[next]) {
             next += 1;
             continue;
         }
         let line_number = next + 1;
-        let mut joined = String::new();
-        let mut current = first;
-        loop {
-            next += 1;
-            let Some(stem) = strip_continuation(current, source.escape) else {
-                joined.push_str(current);
-                break;
-            };
-            joined.push_str(stem);
-            // Comments and empty lines inside an instruction are skipped.
-            while next < lines.len() && is_skipped(lines[next]) {
-                next += 1;
-            }
-            let Some(more) = lines.get(next) else { break };
-            current = more;
-        }
+        let joined = join_continued_lines(&lines, &mut next, source.escape);
         let heredocs = read_heredocs(&joined, &lines, &mut next, line_number, source.escape)?;
         source.lines.push(LogicalLine { line: line_number, text: joined.trim_end().to_owned(), heredocs });
         if source.lines.len() > MAX_INSTRUCTIONS {
@@ -89,7 +74,27 @@ pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText>
     Ok(source)
 }
 
-fn is_skipped(line: &str) -> bool {
+/// Joins the lines of the instruction that starts at the index `next`, and advances `next` past them.
+fn join_continued_lines(lines: &[&str], next: &mut usize, escape: char) -> String {
+    let mut joined = String::new();
+    let mut line = lines[*next].trim_start();
+    loop {
+        *next += 1;
+        let Some(stem) = strip_continuation(line, escape) else {
+            joined.push_str(line);
+            return joined;
+        };
+        joined.push_str(stem);
+        // Comments and empty lines inside an instruction are skipped.
+        while *next < lines.len() && is_blank_or_comment(lines[*next]) {
+            *next += 1;
+        }
+        let Some(continuation) = lines.get(*next) else { return joined };
+        line = continuation;
+    }
+}
+
+fn is_blank_or_comment(line: &str) -> bool {
     let line = line.trim_start();
     line.is_empty() || line.starts_with('#')
 }
@@ -187,20 +192,20 @@ fn read_heredocs(
 fn find_heredoc_starts(text: &str, escape: char) -> Vec<HeredocStart> {
     let words = words::split_heredoc_words(text, escape);
     let is_quoted = |word: &str| word.contains(['"', '\'']);
-    let last_end = words.iter().rposition(|word| !is_quoted(word) && word.contains("))"));
+    let last_closing_word = words.iter().rposition(|word| !is_quoted(word) && word.contains("))"));
     let mut found = Vec::new();
     // Number of open arithmetic expressions. In `$((a <<b))`, `<<b` shifts bits and does not start a heredoc.
     // BuildKit rejects such commands, because it finds no line `b))`.
-    let mut expressions = 0;
+    let mut open_expressions = 0;
     for (index, word) in words.iter().enumerate() {
         // If no `))` follows, `((` opens two subshells, which can contain a heredoc.
-        let is_shift = expressions > 0 && last_end >= Some(index);
+        let is_shift = open_expressions > 0 && last_closing_word >= Some(index);
         if !is_shift {
             found.extend(HeredocStart::parse(word));
         }
         if !is_quoted(word) {
-            expressions += word.matches("((").count();
-            expressions = expressions.saturating_sub(word.matches("))").count());
+            open_expressions += word.matches("((").count();
+            open_expressions = open_expressions.saturating_sub(word.matches("))").count());
         }
     }
     found

@@ -72,6 +72,7 @@ impl Cache {
                 _ => fs::remove_file(&path)?,
             }
         }
+        // The most recently used records come first.
         found.sort_by_key(|(used, ..)| std::cmp::Reverse(*used));
         let cache = Cache { directory: directory.to_owned(), records: RwLock::default() };
         for (i, (_, key, record)) in found.into_iter().enumerate() {

@@ -1,4 +1,7 @@
 //! Deletes the directories of `RUN --mount=type=cache`, except the directories that a command has mounted.
+//!
+//! A step holds a lease on each cache that it mounts. A lease is an `Arc<()>`, and the table keeps only a
+//! `Weak` to it, so the cache becomes deletable when the last step drops its lease.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +12,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use wharf_image::{TempDirectory, measure_files};
 
-/// Keeps a cache from being deleted while it exists.
+/// Guard that protects a cache from deletion until it is dropped.
 pub(super) type CacheLease = Arc<()>;
 
 /// Leases of the caches, by the names of their directories.
@@ -35,7 +38,8 @@ impl CacheLeases {
             if name.starts_with('.') {
                 continue;
             }
-            // A build that begins meanwhile gets an empty cache, never a partly deleted one.
+            // The cache is renamed away under the lock, and deleted afterwards. So a build that starts
+            // meanwhile finds no cache instead of a partly deleted cache.
             let trash = TempDirectory::new_in(directory)?;
             let leases = self.0.lock();
             if leases.get(&name).is_some_and(|lease| lease.strong_count() > 0) {

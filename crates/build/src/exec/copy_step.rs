@@ -1,4 +1,12 @@
 //! Runs `COPY` and `ADD`.
+//!
+//! The result is looked up in the cache as early as possible, under these keys:
+//!
+//! 1. the layers of the source stage or image, which are known without mounting them;
+//! 2. the commits, if all sources are Git repositories, which are known without a checkout;
+//! 3. the selected files, which requires mounting or downloading the sources and hashing the files.
+//!
+//! If no key is found, the files are written into a new layer, which is cached under all keys that apply.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -47,8 +55,7 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
     key.add_number(RULES_VERSION);
     key.add_text(&copy.destination).add_number(copy.into_directory.into()).add_number(copy.parents.into());
     key.add_text(copy.chown.as_deref().unwrap_or_default()).add_text(&format!("{:?}", copy.chmod));
-    // The result is stored under up to two keys: one of the source's layers or commits, which is quick to
-    // compute, and one of the selected files.
+    // Keys under which the result will be stored.
     let mut keys = Vec::new();
     let source_layers = stage.find_source_layers(&copy.origin).await?;
     if let Some(source_layers) = &source_layers {
@@ -85,7 +92,7 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
         let checkout = repository.check_out(&state.inner.cache_mounts).await?;
         fetched.checkouts.push((source.clone(), checkout));
     }
-    // The key is computed again, because a branch can have got a new commit before the download.
+    // The key is computed again, because a branch may have moved to a new commit before the download.
     keys.extend(new_commits_key(&key, copy, &repositories));
 
     let task = CopyTask {
@@ -160,6 +167,14 @@ async fn fetch_urls(state: &BuildState, copy: &CopyStep) -> Result<BTreeMap<Stri
     Ok(fetched_files)
 }
 
+/// Returns the last segment of a URL's path, which can be empty.
+fn file_name_in_url(url: &str) -> &str {
+    let without_query = url.split(['?', '#']).next().unwrap_or(url);
+    let Some((_scheme, host_and_path)) = without_query.split_once("://") else { return "" };
+    let Some((_host, path)) = host_and_path.split_once('/') else { return "" };
+    path.rsplit('/').next().unwrap_or_default()
+}
+
 fn parse_exclude(patterns: Vec<String>) -> Result<IgnorePatterns> {
     IgnorePatterns::from_patterns(patterns).context("--exclude")
 }
@@ -175,7 +190,8 @@ struct CopyTask {
 }
 
 impl CopyTask {
-    /// Collects the files to write.
+    /// Collects the files to write. With `into_directory`, a single file keeps its name below the
+    /// destination. Otherwise, the destination is the file's new name.
     fn select_files(&self, into_directory: bool) -> Result<TargetFiles> {
         let copy = &*self.copy;
         let tree = match &self.source_rootfs {
@@ -260,9 +276,7 @@ impl CopyTask {
             target_files.archives.push(content.clone());
             return Ok(());
         }
-        let path = url.split(['?', '#']).next().unwrap_or(url);
-        let name = path.split_once("://").and_then(|(_, rest)| rest.split_once('/'));
-        let name = name.and_then(|(_, path)| path.rsplit('/').next()).unwrap_or_default();
+        let name = file_name_in_url(url);
         let is_unusable = matches!(name, "" | "." | "..");
         if into_directory && is_unusable {
             bail!("{url} contains no file name: add one to the destination");

@@ -1,5 +1,8 @@
-//! Determines whether this node can run programs for a platform: its own, or one with an emulator that the
-//! kernel starts (binfmt_misc).
+//! Determines whether this node can run programs for a platform, natively or through an emulator.
+//!
+//! Emulators such as QEMU are registered with the kernel's binfmt_misc. Each registration is a text file,
+//! whose `magic` line contains the first bytes of the programs that the emulator runs. These bytes are an ELF
+//! header, which identifies the architecture.
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +33,8 @@ const MACHINES: [(u8, u8, u16, &str); 10] = [
 #[derive(Debug, PartialEq, Eq)]
 struct Emulator {
     architecture: &'static str,
-    /// Set if the emulator is already open (flag F), so that containers can use it without containing it.
+    /// Set if the kernel opened the emulator's binary at its registration (flag F). Only then does it work in
+    /// containers, whose file systems do not contain the binary.
     is_open: bool,
 }
 
@@ -44,19 +48,16 @@ pub(super) fn check_platform(platform: &Platform, directory: &Path) -> Result<()
         return Ok(());
     }
     let emulators = read_emulators(directory);
-    let mut suitable = emulators
-        .iter()
-        .filter(|emulator| platform.os == "linux" && emulator.architecture == platform.architecture)
-        .peekable();
-    if suitable.peek().is_some() {
-        return if suitable.any(|emulator| emulator.is_open) {
-            Ok(())
-        } else {
-            Err(anyhow!(
-                "containers on this node cannot use its emulator for {platform}: register it with the flag F, as the \
-                 package qemu-user-static does"
-            ))
-        };
+    let is_suitable =
+        |emulator: &Emulator| platform.os == "linux" && emulator.architecture == platform.architecture;
+    if emulators.iter().any(|emulator| is_suitable(emulator) && emulator.is_open) {
+        return Ok(());
+    }
+    if emulators.iter().any(is_suitable) {
+        return Err(anyhow!(
+            "containers on this node cannot use its emulator for {platform}: register it with the flag F, as the \
+         package qemu-user-static does"
+        ));
     }
     Err(anyhow!(
         "this node ({host}) cannot run programs for {platform}: install an emulator there, for example with apt-get \
@@ -87,9 +88,9 @@ fn parse_emulator(text: &str) -> Option<Emulator> {
     let machine = if order == 2 { u16::from_be_bytes(machine) } else { u16::from_le_bytes(machine) };
     let is_usable =
         text.lines().next() == Some("enabled") && field("offset ") == Some("0") && magic.starts_with(&ELF);
-    let found = MACHINES.iter().find(|known| (known.0, known.1, known.2) == (class, order, machine))?;
+    let (.., architecture) = *MACHINES.iter().find(|(c, o, m, _)| (*c, *o, *m) == (class, order, machine))?;
     let is_open = field("flags:").is_some_and(|flags| flags.contains('F'));
-    is_usable.then_some(Emulator { architecture: found.3, is_open })
+    is_usable.then_some(Emulator { architecture, is_open })
 }
 
 #[cfg(test)]

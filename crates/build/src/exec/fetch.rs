@@ -1,4 +1,8 @@
-//! Downloads files for `ADD URL`.
+//! Downloads files for `ADD URL` into the node's file store.
+//!
+//! With `--checksum`, the digest is known in advance, and a stored file is reused without a request. The
+//! server's `Last-Modified` time becomes part of the image, so it is saved in a small file next to the
+//! content.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -29,6 +33,7 @@ pub(super) struct FetchedFile {
 #[derive(Default)]
 pub(super) struct Fetcher {
     client: Mutex<Option<reqwest::Client>>,
+    /// Set if URLs must not point to this machine's local services.
     is_remote_only: bool,
 }
 
@@ -67,23 +72,24 @@ impl Fetcher {
         store: &FileStore,
     ) -> Result<FetchedFile> {
         // The request reports an invalid URL.
-        if let Some(parsed) = url.parse().ok().filter(|_| self.is_remote_only) {
+        if self.is_remote_only
+            && let Ok(parsed) = url.parse()
+        {
             remote_only::check_url(&parsed).map_err(|refusal| anyhow!("{url}: {refusal}"))?;
         }
         let expected = checksum
             .map(|text| text.parse::<Digest>().with_context(|| format!("--checksum={text:.80}")))
             .transpose()?;
         if let Some(digest) = expected {
-            let stored = store.clone();
-            let times = time_path(store, &digest, url);
-            let find = move || {
-                let is_stored = stored.contains_intact(&digest);
-                Ok(std::fs::read_to_string(times)
-                    .ok()
-                    .filter(|_| is_stored)
-                    .and_then(|time| time.parse().ok()))
+            let mtime_path = time_path(store, &digest, url);
+            let store = store.clone();
+            let find_stored_mtime = move || {
+                if !store.contains_intact(&digest) {
+                    return Ok(None);
+                }
+                Ok(std::fs::read_to_string(mtime_path).ok().and_then(|time| time.parse().ok()))
             };
-            if let Some(mtime) = run_blocking(find).await? {
+            if let Some(mtime) = run_blocking(find_stored_mtime).await? {
                 return Ok(FetchedFile { digest, mtime });
             }
         }

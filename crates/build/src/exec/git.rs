@@ -1,5 +1,8 @@
-//! Downloads Git repositories for `ADD`, with the program `git`. It reads no configuration of the node, asks
-//! no questions, and uses only network protocols.
+//! Downloads Git repositories for `ADD`, with the program `git`. It reads no configuration of the node, never
+//! prompts, and uses only network protocols.
+//!
+//! There are two phases, so that a cached step needs no download: [`Repository::open`] asks the server which
+//! commit a branch or tag refers to, and [`Repository::check_out`] downloads that commit.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -57,8 +60,10 @@ impl Repository {
     /// Finds the commit that a source refers to now.
     pub(super) async fn open(state: &BuildState, source: &GitSource) -> Result<Self> {
         let git = Git::new(state, source)?;
-        let (reference, object, commit) = match &source.reference {
-            Some(commit) if is_commit_id(commit) => (commit.clone(), commit.clone(), commit.clone()),
+        let resolved = match &source.reference {
+            Some(commit) if is_commit_id(commit) => {
+                ResolvedReference { name: commit.clone(), object: commit.clone(), commit: commit.clone() }
+            }
             reference => {
                 let name = reference.as_deref().unwrap_or(HEAD);
                 // With this suffix, `git` means the commit that an annotated tag refers to.
@@ -69,8 +74,9 @@ impl Repository {
                 found.with_context(|| format!("{} has no branch or tag {name}", source.public_remote()))?
             }
         };
-        let repository = Repository { source: source.clone(), git, reference, commit };
-        repository.check_commit(&object)?;
+        let repository =
+            Repository { source: source.clone(), git, reference: resolved.name, commit: resolved.commit };
+        repository.check_commit(&resolved.object)?;
         Ok(repository)
     }
 
@@ -84,7 +90,8 @@ impl Repository {
         }
     }
 
-    /// Checks the commit against the expected one. `object` is the tag, or the commit itself.
+    /// Checks the source's checksum, if it has one. It must be a prefix of the commit ID or of `object`, the
+    /// ID that the reference points to directly. The two IDs differ for an annotated tag.
     fn check_commit(&self, object: &str) -> Result<()> {
         match &self.source.checksum {
             Some(checksum) if !self.commit.starts_with(checksum) && !object.starts_with(checksum) => {
@@ -126,8 +133,10 @@ impl Repository {
     async fn download(&mut self, directory: &Path) -> Result<String, GitError> {
         let repository = Some(directory);
         // Commit IDs with 64 digits are SHA-256 digests.
-        let format = (self.commit.len() == 64).then_some("--object-format=sha256");
-        let init: Vec<&str> = ["init", "--quiet"].into_iter().chain(format).collect();
+        let mut init = vec!["init", "--quiet"];
+        if self.commit.len() == 64 {
+            init.push("--object-format=sha256");
+        }
         self.git.run(repository, &init).await?;
         let public_remote = self.source.public_remote();
         self.git.run(repository, &["remote", "add", "origin", &public_remote]).await?;
@@ -136,7 +145,8 @@ impl Repository {
             self.reference.clone()
         } else {
             let name = &self.reference;
-            // With its own name, the reference exists in the directory `.git` that is copied.
+            // The reference is stored under its own name, so that it exists if `.git` is copied into the
+            // image.
             let refspec = if name == HEAD { name.clone() } else { format!("+{name}:{name}") };
             self.fetch(directory, &[&refspec]).await?;
             FETCH_HEAD.to_owned()
@@ -179,9 +189,25 @@ impl Repository {
     }
 }
 
-/// Finds a reference in the output of `git ls-remote --symref`. Returns its full name, its object, and the
-/// commit, which differs from the object for an annotated tag. Branches have precedence over tags.
-fn find_reference(listed: &str, wanted: Option<&str>) -> Option<(String, String, String)> {
+/// Branch or tag on the server.
+#[derive(Debug, PartialEq, Eq)]
+struct ResolvedReference {
+    /// Full name, such as `refs/heads/main`.
+    name: String,
+    /// ID that the reference points to directly: the tag object of an annotated tag, or else the commit.
+    object: String,
+    commit: String,
+}
+
+/// Finds the reference `wanted`, or else the default branch, in the output of `git ls-remote --symref`.
+/// Branches have precedence over tags. The output has these lines, with a tab between the columns:
+///
+/// ```text
+/// ref: refs/heads/main    HEAD               the default branch
+/// OBJECT                  refs/tags/v1       a reference
+/// COMMIT                  refs/tags/v1^{}    the commit of an annotated tag
+/// ```
+fn find_reference(listed: &str, wanted: Option<&str>) -> Option<ResolvedReference> {
     let find = |name: &str| {
         let mut lines = listed.lines().filter_map(|line| line.split_once('\t'));
         lines.find(|(value, found)| *found == name && !value.starts_with("ref: ")).map(|(value, _)| value)
@@ -190,7 +216,11 @@ fn find_reference(listed: &str, wanted: Option<&str>) -> Option<(String, String,
         let mut lines = listed.lines().filter_map(|line| line.strip_prefix("ref: ")?.split_once('\t'));
         let branch = lines.find(|(_, name)| *name == HEAD).map_or(HEAD, |(branch, _)| branch);
         let commit = find(HEAD)?;
-        return Some((branch.to_owned(), commit.to_owned(), commit.to_owned()));
+        return Some(ResolvedReference {
+            name: branch.to_owned(),
+            object: commit.to_owned(),
+            commit: commit.to_owned(),
+        });
     };
     let names = [
         wanted.to_owned(),
@@ -198,11 +228,11 @@ fn find_reference(listed: &str, wanted: Option<&str>) -> Option<(String, String,
         format!("refs/heads/{wanted}"),
         format!("refs/tags/{wanted}"),
     ];
-    // The name as written only counts if it is a full name.
+    // The name as written is only tried if it is a full name.
     names.into_iter().filter(|name| name.starts_with("refs/") || name == HEAD).find_map(|name| {
         let object = find(&name)?.to_owned();
         let commit = find(&format!("{name}^{{}}")).map_or_else(|| object.clone(), str::to_owned);
-        Some((name, object, commit))
+        Some(ResolvedReference { name, object, commit })
     })
 }
 

@@ -1,5 +1,8 @@
-//! Runs the stages of a build in parallel. Stages wait for the stages that they need, and each runs at most
-//! once.
+//! Runs the stages of a build for one platform in parallel.
+//!
+//! Each stage is a shared future, so it runs at most once, however many later stages await its result.
+//! [`Job::run`] starts the stages that the target needs. [`BuildState`] is what all stages share: it reports
+//! their steps to the user, and pulls their base images.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -166,7 +169,9 @@ impl BuildState {
             image.name.without_digest() == name && platform.match_score(&image.platform).is_some()
         };
         let stored = images.list().into_iter().filter(is_suitable).max_by_key(|image| image.stored_at);
-        if let Some(image) = stored.filter(|_| !self.spec.pull) {
+        if !self.spec.pull
+            && let Some(image) = stored
+        {
             return Ok(image.name.clone());
         }
         let digest = images.registry().resolve_digest(&name, options.credentials.as_ref()).await;

@@ -1,23 +1,25 @@
-//! Limits of builds: use of the node's network, and separate caches for users who do not trust each other.
+//! Limits for the builds of non-admin users: access to the node's network, process priorities, and separate
+//! caches for users who do not trust each other.
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use wharf_image::Digest;
 
 use super::BuildSpec;
 use crate::dockerfile::RunNetwork;
 
-/// Limits for the build of a user who is no admin of the cluster.
+/// Limits for the build of a non-admin user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserLimits {
     /// Builds share the results of steps and their cache mounts only with builds of the same scope.
     pub cache_scope: String,
-    /// Set if an admin allows the user the node's network.
+    /// Set if an admin has permitted the user to use the node's network.
     pub host_network: bool,
 }
 
 impl BuildSpec {
-    /// Checks that a command may use a network. The node's network leads to its local services, so a foreign
-    /// Dockerfile must not be able to choose it.
+    /// Checks that a command may use a network. The host network gives access to the node's local services.
+    /// So the user must request it explicitly, in addition to the Dockerfile, and must have the permission
+    /// for it.
     pub(super) fn check_network(&self, network: RunNetwork) -> Result<()> {
         if network != RunNetwork::Host {
             return Ok(());
@@ -43,19 +45,21 @@ impl BuildSpec {
 
     /// Checks that commands do not get a higher priority than the programs of the node.
     pub(super) fn check_ulimits(&self) -> Result<()> {
-        let mut names = self.command_settings.ulimits.keys().filter(|_| self.limits.is_some());
-        match names
-            .find(|name| ["rtprio", "nice"].iter().any(|kind| name.to_ascii_lowercase().ends_with(kind)))
-        {
-            Some(name) => {
-                Err(anyhow!("only admins may set the limit {name} for a build: remove it from --ulimit"))
-            }
-            None => Ok(()),
+        if self.limits.is_none() {
+            return Ok(());
         }
+        for name in self.command_settings.ulimits.keys() {
+            let lowercase_name = name.to_ascii_lowercase();
+            if lowercase_name.ends_with("rtprio") || lowercase_name.ends_with("nice") {
+                bail!("only admins may set the limit {name} for a build: remove it from --ulimit");
+            }
+        }
+        Ok(())
     }
 
-    /// Returns the name under which this node stores the result of a step, or a cache mount. Whoever builds
-    /// can store any result under any key, by importing a cache.
+    /// Returns the key under which this node stores the result of a step, or a cache mount. For non-admin
+    /// users, the key includes their scope. This prevents cache poisoning: by importing a cache, a user can
+    /// store any result under any key.
     pub(super) fn apply_cache_scope(&self, key: &Digest) -> Digest {
         match &self.limits {
             Some(limits) => Digest::of(format!("scope\0{key}\0{}", limits.cache_scope).as_bytes()),

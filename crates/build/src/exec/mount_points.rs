@@ -1,5 +1,8 @@
-//! Creates missing mount points before a command runs. The runtime would also create missing mount points,
-//! but these would become part of the image. Mount points that are still empty after the command are removed.
+//! Keeps the mount points of a `RUN` command out of the image.
+//!
+//! The container runtime would create a missing mount point such as `/etc/hosts`, which would then become
+//! part of the layer. So the build creates the missing mount points itself before the command, and afterwards
+//! removes those that are still empty. It also restores the modification times of their parent directories.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,9 +34,16 @@ pub(super) struct MountPoints {
     rootfs: PathBuf,
     /// Created files and directories.
     created: Vec<(PathBuf, TargetKind)>,
-    /// Parent directories of created mount points, with their modification times before and after the
-    /// creation.
-    parents: Vec<(PathBuf, SystemTime, SystemTime)>,
+    parents: Vec<ParentDirectory>,
+}
+
+/// Directory in which mount points were created.
+struct ParentDirectory {
+    path: PathBuf,
+    /// Modification time before the first mount point was created.
+    original_time: SystemTime,
+    /// Modification time after the last mount point was created. Another time shows a change by the command.
+    time_after_creation: SystemTime,
 }
 
 impl MountPoints {
@@ -70,7 +80,7 @@ impl MountPoints {
                 Err(e) if e.kind() == io::ErrorKind::NotADirectory => return Ok(()),
                 Err(e) => return Err(e),
             }
-            let before = fs::metadata(&parent)?.modified()?;
+            let original_time = fs::metadata(&parent)?.modified()?;
             let is_parent = i + 1 < parts.len();
             let kind = if is_parent { TargetKind::Directory } else { kind };
             match kind {
@@ -82,10 +92,12 @@ impl MountPoints {
                     File::create_new(&current)?.set_permissions(fs::Permissions::from_mode(0o644))?;
                 }
             }
-            let after = fs::metadata(&parent)?.modified()?;
-            match self.parents.iter_mut().find(|(path, ..)| *path == parent) {
-                Some((_, _, last)) => *last = after,
-                None => self.parents.push((parent, before, after)),
+            let time_after_creation = fs::metadata(&parent)?.modified()?;
+            match self.parents.iter_mut().find(|directory| directory.path == parent) {
+                Some(directory) => directory.time_after_creation = time_after_creation,
+                None => {
+                    self.parents.push(ParentDirectory { path: parent, original_time, time_after_creation })
+                }
             }
             self.created.push((current.clone(), kind));
         }
@@ -94,16 +106,9 @@ impl MountPoints {
 
     /// Removes empty mount points, and restores the modification times of directories without other changes.
     pub(super) fn remove_unused(self) -> io::Result<()> {
-        // Found before the removals, which change the modification times as well.
-        let untouched: Vec<&(PathBuf, SystemTime, SystemTime)> = self
-            .parents
-            .iter()
-            .filter(|(path, _, after)| {
-                let metadata = fs::symlink_metadata(path);
-                self.has_no_links(path)
-                    && metadata.is_ok_and(|m| m.is_dir() && m.modified().is_ok_and(|now| now == *after))
-            })
-            .collect();
+        // This check must come first, because the removals below also change the modification times.
+        let untouched: Vec<&ParentDirectory> =
+            self.parents.iter().filter(|parent| self.is_untouched(parent)).collect();
         for (path, kind) in self.created.iter().rev() {
             let Ok(metadata) = fs::symlink_metadata(path) else { continue };
             if !self.has_no_links(path) {
@@ -120,16 +125,25 @@ impl MountPoints {
                 other => other?,
             }
         }
-        for (path, before, _) in untouched {
+        for ParentDirectory { path, original_time, .. } in untouched {
             // The directory may have been removed above.
             if fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
-                File::open(path)?.set_modified(*before)?;
+                File::open(path)?.set_modified(*original_time)?;
             }
         }
         Ok(())
     }
 
-    /// Returns whether all parents are real directories. A link could refer to a file of the node.
+    /// Returns whether the command has left a directory unchanged.
+    fn is_untouched(&self, parent: &ParentDirectory) -> bool {
+        let Ok(metadata) = fs::symlink_metadata(&parent.path) else { return false };
+        self.has_no_links(&parent.path)
+            && metadata.is_dir()
+            && metadata.modified().is_ok_and(|time| time == parent.time_after_creation)
+    }
+
+    /// Returns whether all parents are real directories. The command could have replaced a parent with a
+    /// symbolic link that leads to files of the node.
     fn has_no_links(&self, path: &Path) -> bool {
         let above = path.ancestors().skip(1).take_while(|above| *above != self.rootfs);
         let mut above = above.map(fs::symlink_metadata);

@@ -29,10 +29,10 @@ pub(super) fn resolve_owner(text: &str, tree: &FileTree<'_>) -> Result<(u32, u32
                 .with_context(|| format!("the user {user:?} has no valid IDs in /etc/passwd of the image"))?
         }
     };
-    let gid = match group.map(|group| (group, group.parse::<u32>())) {
-        None => default_gid,
-        Some((_, Ok(gid))) => gid,
-        Some((group, Err(_))) => {
+    let Some(group) = group else { return Ok((uid, default_gid)) };
+    let gid = match group.parse::<u32>() {
+        Ok(gid) => gid,
+        Err(_) => {
             let fields = find_entry(tree, "etc/group", group)?;
             // A line has the format `name:password:GID:members`.
             let found = fields.get(2).and_then(|field| field.parse().ok());
@@ -55,6 +55,7 @@ pub(super) fn resolve_user_or_root(text: &str, tree: &FileTree<'_>) -> (u32, u32
     (uid, resolve_owner(&format!(":{group}"), tree).map_or(gid, |(_, gid)| gid))
 }
 
+/// Returns the fields of the line for `name` in `/etc/passwd` or `/etc/group`.
 fn find_entry(tree: &FileTree<'_>, file: &str, name: &str) -> Result<Vec<String>> {
     let missing_error = || format!("{name:?} is not in /{file} of the image: use a number");
     let found = tree.resolve(file).with_context(|| format!("/{file}"))?;

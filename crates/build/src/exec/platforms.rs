@@ -1,4 +1,6 @@
-//! Builds images for one or several platforms.
+//! Entry point of a build. It imports the caches of `--cache-from`, builds one image for each platform
+//! concurrently, combines several images into an index, and exports the cache for `--cache-to`. The finished
+//! image can then be pushed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,15 +35,15 @@ struct SharedValues {
 }
 
 impl Builder {
-    /// Builds an image and stores it under its name. `others` are graphs for further platforms: with them,
-    /// the result is an index of images. Dropping the future cancels the build.
+    /// Builds an image and stores it under its name. `spec` contains the graph for the first platform. With
+    /// `other_platforms`, the result is an index of images. Dropping the future cancels the build.
     ///
     /// # Errors
     /// Returns the first error. The builds for other platforms are stopped.
     pub async fn build_platforms(
         &self,
         spec: BuildSpec,
-        others: Vec<BuildGraph>,
+        other_platforms: Vec<BuildGraph>,
         events: Arc<dyn EventHandler>,
     ) -> Result<BuiltImage, BuildError> {
         for note in &spec.graph.notes {
@@ -50,13 +52,13 @@ impl Builder {
         let images = &self.images;
         let pins = images.new_pins();
         let remote = self.read_remote_caches(&spec, &*events, &pins).await;
-        let shared = SharedValues { pins: pins.clone(), remote, in_index: !others.is_empty() };
+        let shared = SharedValues { pins: pins.clone(), remote, in_index: !other_platforms.is_empty() };
         let name = spec.name.clone();
         let cache_to = spec.cache_to.clone();
         let credentials = spec.credentials.clone();
-        let count = others.len() as u32 + 1;
+        let count = other_platforms.len() as u32 + 1;
         let other_specs: Vec<BuildSpec> =
-            others.into_iter().map(|graph| BuildSpec { graph, ..spec.clone() }).collect();
+            other_platforms.into_iter().map(|graph| BuildSpec { graph, ..spec.clone() }).collect();
         let builds = std::iter::once(spec).chain(other_specs).zip(0..).map(|(spec, position)| {
             let platform = spec.graph.globals.get("TARGETPLATFORM").cloned().unwrap_or_default();
             let events: Arc<dyn EventHandler> = match count {

@@ -1,5 +1,8 @@
-//! Keeps the downloads of `ADD URL` away from the node's local services (SSRF). The node downloads in its own
-//! network namespace, so users would otherwise get the access for which `RUN --network=host` needs a permit.
+//! Prevents `ADD URL` from reaching the node's local services (SSRF). The node downloads in its own network
+//! namespace, so users would otherwise get the access for which `RUN --network=host` needs a permit.
+//!
+//! A download can reach a local address in three ways: through its first URL ([`check_url`]), through a
+//! redirect, or through a host name that resolves to a local address (both [`restrict`]).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,15 +14,15 @@ const MAX_REDIRECTS: usize = 10;
 const REFUSAL: &str = "you may not download from a local address of the node; an admin can allow it: wharf permit add STACK \
                        host-network";
 
-/// Makes a client refuse redirects to local addresses, and names of such addresses. [`check_url`] is needed
-/// for the first URL.
+/// Makes a client refuse redirects to local addresses, and host names that resolve to local addresses. The
+/// caller must also call [`check_url`] for the first URL.
 pub(super) fn restrict(builder: ClientBuilder) -> ClientBuilder {
     let policy = redirect::Policy::custom(|attempt| match check_url(attempt.url()) {
         Err(refusal) => attempt.error(refusal),
         Ok(()) if attempt.previous().len() > MAX_REDIRECTS => attempt.error("too many redirects"),
         Ok(()) => attempt.follow(),
     });
-    builder.redirect(policy).dns_resolver(RemoteNames)
+    builder.redirect(policy).dns_resolver(RemoteOnlyResolver)
 }
 
 /// Checks that a URL does not contain a local address.
@@ -40,14 +43,16 @@ fn is_local(address: IpAddr) -> bool {
     }
 }
 
-/// Resolves names for the connection itself. A separate check could get another answer.
-struct RemoteNames;
+/// DNS resolver that refuses local addresses. The check is in the client's resolver, because a separate
+/// lookup could return other addresses than the connection uses (DNS rebinding).
+struct RemoteOnlyResolver;
 
-impl Resolve for RemoteNames {
+impl Resolve for RemoteOnlyResolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
             let addresses: Vec<SocketAddr> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-            // URLs with the name `localhost` are refused earlier, so this is the node's proxy.
+            // `check_url` refuses URLs with the host `localhost`. So if that name is resolved here, it is the
+            // name of the node's HTTP proxy, which is allowed.
             if name.as_str() != "localhost" && addresses.iter().any(|address| is_local(address.ip())) {
                 return Err(REFUSAL.into());
             }
@@ -77,6 +82,6 @@ mod tests {
         }
         assert!(["files.test", "192.0.2.1", "[2001:db8::1]"].into_iter().all(is_allowed));
         // The resolver of the system returns this text as an address, without a query.
-        assert!(RemoteNames.resolve("127.0.0.1".parse().unwrap()).await.is_err());
+        assert!(RemoteOnlyResolver.resolve("127.0.0.1".parse().unwrap()).await.is_err());
     }
 }

@@ -1,4 +1,12 @@
 //! Prepares the mounts of `RUN --mount`, and computes their part of the cache key.
+//!
+//! | type | what is mounted into the container |
+//! |---|---|
+//! | `bind` | a path in a temporary mount of a stage or image, or a temporary copy of context files |
+//! | `cache` | a directory that the node keeps between builds |
+//! | `tmpfs` | an empty file system in memory |
+//! | `secret` | a temporary file with the secret |
+//! | `ssh` | a socket that leads to an SSH agent of the client |
 
 use std::fs;
 use std::io;
@@ -30,6 +38,7 @@ const AGENTS_DIRECTORY: &str = "/run/buildkit";
 /// Largest number of private caches with the same name.
 const MAX_PRIVATE_CACHES: usize = 64;
 
+/// Mounts of a command, each with the stage, image or context that its files come from.
 type Mounts = [(Mount, Origin)];
 
 /// Adds the mounts to a cache key, as far as they affect the command's result.
@@ -41,10 +50,11 @@ pub(super) async fn add_to_key(stage: &StageBuild, mounts: &Mounts, key: &mut Ca
             MountKind::Bind { source, writable, .. } => {
                 key.add_text("bind").add_number((*writable).into());
                 match stage.find_source_layers(origin).await? {
-                    // The files are in another stage or image. Otherwise they are in a build context.
+                    // The files are in another stage or image.
                     Some(source_layers) => {
                         key.add_digests(&source_layers).add_text(source);
                     }
+                    // The files are in a build context.
                     None => {
                         let state = stage.state.clone();
                         let origin = origin.clone();
@@ -111,6 +121,7 @@ pub(super) struct PreparedMounts {
     directories: Vec<TempDirectory>,
     /// Locks of caches that other builds must not use at the same time.
     locks: Vec<OwnedMutexGuard<()>>,
+    /// Leases that protect the mounted caches from deletion.
     leases: Vec<CacheLease>,
 }
 
@@ -195,29 +206,14 @@ impl PreparedMounts {
         let inner = &stage.state.inner;
         let id = Digest::of(id.as_deref().unwrap_or(target).as_bytes());
         let name = stage.state.spec.apply_cache_scope(&id).hex();
-        let name = match sharing {
-            Sharing::Shared => name,
-            Sharing::Locked => {
-                self.locks.push(inner.cache_mount_locks.lock(name.clone()).await);
-                name
-            }
-            Sharing::Private => {
-                let mut names = (0..MAX_PRIVATE_CACHES)
-                    .map(|n| if n == 0 { name.clone() } else { format!("{name}.{n}") });
-                let free =
-                    names.find_map(|name| Some((inner.cache_mount_locks.try_lock(name.clone())?, name)));
-                let (lock, name) = free.context("too many builds use this cache at the same time")?;
-                self.locks.push(lock);
-                name
-            }
-        };
+        let name = self.lock_cache(stage, name, *sharing).await?;
         self.leases.push(inner.cache_mount_leases.acquire(&name));
         let path = inner.cache_mounts.join(&name);
         if path.exists() {
             return Ok(path);
         }
-        // The directory is renamed when it is complete, so that other builds never use an incomplete
-        // directory.
+        // The cache does not exist yet. It is filled under a temporary name and then renamed, so that other
+        // builds never use an incomplete directory.
         let new_cache = TempDirectory::new_in(&inner.cache_mounts)?;
         let source_rootfs = match (from, stage.find_source_layers(origin).await?) {
             (Some(_), Some(source_layers)) => Some(self.mount_layers(stage, source_layers).await?),
@@ -225,8 +221,8 @@ impl PreparedMounts {
         };
         let has_initial_content = from.is_some();
         let source = source.clone().unwrap_or_else(|| "/".into());
-        // As in BuildKit, a directory with initial content keeps its owner and permissions. Options can only
-        // change the owner and permissions of a root directory.
+        // As in BuildKit, a cache with initial content keeps the owner and permissions of its source
+        // directory. `uid`, `gid` and `mode` override them only if the source is `/`.
         let is_root = resolve_path("/", &source) == "/";
         let has_options = uid.is_some() || gid.is_some() || mode.is_some();
         let keeps_attributes = has_initial_content && !(is_root && has_options);
@@ -259,6 +255,29 @@ impl PreparedMounts {
         })
         .await?;
         Ok(path)
+    }
+
+    /// Locks a cache as its `sharing` option requires, and returns the name of the directory to mount. A
+    /// private cache that another build is using is replaced by `NAME.1`, `NAME.2` and so on.
+    async fn lock_cache(&mut self, stage: &StageBuild, name: String, sharing: Sharing) -> Result<String> {
+        let locks = &stage.state.inner.cache_mount_locks;
+        match sharing {
+            Sharing::Shared => Ok(name),
+            Sharing::Locked => {
+                self.locks.push(locks.lock(name.clone()).await);
+                Ok(name)
+            }
+            Sharing::Private => {
+                for number in 0..MAX_PRIVATE_CACHES {
+                    let candidate = if number == 0 { name.clone() } else { format!("{name}.{number}") };
+                    if let Some(lock) = locks.try_lock(candidate.clone()) {
+                        self.locks.push(lock);
+                        return Ok(candidate);
+                    }
+                }
+                bail!("too many builds use this cache at the same time")
+            }
+        }
     }
 
     fn prepare_secret(&mut self, stage: &StageBuild, mount: &Mount) -> Result<()> {

@@ -32,7 +32,8 @@ pub(super) async fn execute_run(
     let mut key = stage.new_key("run", EarlierLayers::Used);
     key.add_texts(&step.args).add_text(step.script.as_deref().unwrap_or_default());
     let network = select_network(stage, step);
-    // Checked before the cache is read, so that a build does not depend on what was built before.
+    // Permissions are checked before the cache lookup, so that a forbidden step fails even if its result is
+    // cached.
     stage.state.spec.check_network(network)?;
     stage.state.spec.check_ulimits()?;
     let hosts = stage.state.spec.command_settings.hosts.iter();

@@ -1,4 +1,11 @@
-//! Builds one stage of a Dockerfile.
+//! Builds one stage of a Dockerfile: starts from its base, and executes its instructions in order.
+//!
+//! An instruction that can change files (`RUN`, `COPY`, `ADD`, `WORKDIR`) is a step. Each step computes cache
+//! keys and calls [`StageBuild::run_cached`], which returns the cached layer, or executes the step in a
+//! temporary root file system and turns the changes into a layer. A record is the cache entry of a step.
+//!
+//! Layers are identified by chain IDs, as in the OCI image spec: the digest of a layer together with all
+//! layers below it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,11 +38,11 @@ pub(super) struct StageBuild {
     /// Number of the stage.
     pub index: usize,
     /// Earlier stages, by number.
-    earlier: Vec<StageFuture>,
+    earlier_stages: Vec<StageFuture>,
     /// Result of the instructions so far.
     pub stage_result: StageResult,
     /// Chain IDs of the layers of images that files were copied from, by image name.
-    pulled: Mutex<BTreeMap<String, Vec<Digest>>>,
+    pulled_images: Mutex<BTreeMap<String, Vec<Digest>>>,
 }
 
 /// Dependency of a step on the earlier layers of its stage.
@@ -66,17 +73,17 @@ fn describe_failure(line: usize, error: &anyhow::Error) -> DockerfileError {
     DockerfileError { exit_code, is_transient, ..DockerfileError::new(line, error) }
 }
 
-/// Builds stage `index`. `earlier` are the stages before it.
+/// Builds stage `index`. `earlier_stages` are the stages before it.
 pub(super) async fn build_stage(
     state: Arc<BuildState>,
     index: usize,
-    earlier: Vec<StageFuture>,
+    earlier_stages: Vec<StageFuture>,
 ) -> Result<StageResult, BuildError> {
     let graph = &state.spec.graph;
     let resolved = &graph.stages[index];
     let stage_result = match &resolved.base {
         Base::Scratch => StageResult::default(),
-        Base::Stage(stage) => (*earlier[*stage].clone().await?).clone(),
+        Base::Stage(stage) => (*earlier_stages[*stage].clone().await?).clone(),
         Base::Image(name) => state
             .pull(name, &resolved.platform)
             .await
@@ -84,8 +91,13 @@ pub(super) async fn build_stage(
     };
     let mut evaluation =
         Evaluation::new(graph, index, stage_result.config.clone()).with_args(stage_result.args.clone());
-    let mut stage =
-        StageBuild { state: state.clone(), index, earlier, stage_result, pulled: Mutex::default() };
+    let mut stage = StageBuild {
+        state: state.clone(),
+        index,
+        earlier_stages,
+        stage_result,
+        pulled_images: Mutex::default(),
+    };
     // The triggers (`ONBUILD`) of the base image come first.
     let mut instructions = evaluation.take_triggers()?;
     instructions.extend(resolved.instructions.iter().cloned());
@@ -174,17 +186,17 @@ impl StageBuild {
         match origin {
             Origin::Context(_) => Ok(None),
             Origin::Stage(stage) => {
-                let stage_result = self.earlier[*stage].clone().await;
+                let stage_result = self.earlier_stages[*stage].clone().await;
                 Ok(Some(stage_result?.chain_ids.clone()))
             }
             Origin::Image(name) => {
-                let mut pulled = self.pulled.lock().await;
-                if let Some(chain_ids) = pulled.get(name) {
+                let mut pulled_images = self.pulled_images.lock().await;
+                if let Some(chain_ids) = pulled_images.get(name) {
                     return Ok(Some(chain_ids.clone()));
                 }
                 let platform = &self.state.spec.graph.stages[self.index].platform;
                 let chain_ids = self.state.pull(name, platform).await?.chain_ids;
-                pulled.insert(name.clone(), chain_ids.clone());
+                pulled_images.insert(name.clone(), chain_ids.clone());
                 Ok(Some(chain_ids))
             }
         }
@@ -247,8 +259,9 @@ impl StageBuild {
     {
         let inner = &self.state.inner;
         let last = keys.last().context("the step has no cache key")?;
-        // Equal steps of parallel builds run only once. They always have the last key in common. The others
-        // can differ, for example if equal files come from different layers.
+        // The lock makes equal steps of parallel builds run only once. It uses the last key, which equal
+        // steps always share. Their other keys can differ, for example if equal files come from different
+        // layers.
         let _lock = inner.step_locks.lock(self.state.spec.apply_cache_scope(last).to_string()).await;
         for key in keys {
             if let Some(step_result) = self.find_cached(key).await {

@@ -1,6 +1,10 @@
 //! Patterns in `${x#pattern}`, `${x%pattern}` and `${x/pattern/text}`. As in BuildKit, `?` matches any
-//! character, `*` matches any text, and a backslash makes the next character a normal one. `[` has no special
+//! character, `*` matches any text, and a backslash makes the next character literal. `[` has no special
 //! meaning.
+//!
+//! A pattern is split at each `*`, so `a*b?*c` has the parts `a`, `b?` and `c`. It matches if these parts
+//! occur in the value in this order. No backtracking is needed: the inner parts take their earliest match,
+//! and the position of the last part decides between the shortest and the longest match.
 
 use anyhow::{Result, bail, ensure};
 
@@ -12,6 +16,7 @@ const MAX_COMPARISONS: usize = 1 << 28;
 pub(super) struct ValuePattern {
     /// Parts between the `*`. A part can be empty, and there is always at least one.
     parts: Vec<Vec<PatternChar>>,
+    /// Length of the pattern's text in bytes.
     length: usize,
 }
 
@@ -90,21 +95,21 @@ impl ValuePattern {
             return Ok(value.to_owned());
         }
         let mut out = String::new();
-        let mut rest = 0;
-        while let Some(start) = find(&self.parts[0], &text, rest) {
-            // If the other parts do not follow the first match of the first part, they do not follow later
-            // ones either.
+        let mut unread_start = 0;
+        while let Some(start) = find(&self.parts[0], &text, unread_start) {
+            // If the remaining parts do not occur after `start`, they cannot occur after a later start
+            // either.
             let Some(end) = self.find_end(&text, start, Preference::Longest) else { break };
-            out.extend(&text[rest..start]);
+            out.extend(&text[unread_start..start]);
             out.push_str(replacement);
-            rest = end;
+            unread_start = end;
             ensure!(out.len() <= max_size, "the result is longer than {max_size} bytes");
             // At the end of the value, a pattern such as `*` would match the empty rest again.
-            if !all || rest == text.len() {
+            if !all || unread_start == text.len() {
                 break;
             }
         }
-        out.extend(&text[rest..]);
+        out.extend(&text[unread_start..]);
         Ok(out)
     }
 

@@ -1,4 +1,8 @@
-//! Client side: connects the commands of a build to SSH agents on this machine.
+//! Client side of `RUN --mount=type=ssh`: connects the commands of a build to SSH agents on this machine.
+//!
+//! All connections are multiplexed over the build's stream. The node gives each connection a number, and
+//! sends `SshOpen`. Then both sides send `SshData` until one of them sends `SshClose`. Only requests that
+//! list keys or sign data reach the SSH agent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -149,17 +153,19 @@ impl SshAgentConnections {
         match message {
             Message::SshOpen(number, id) => {
                 let socket = self.agents.0.get(&id).map(|agent| agent.socket.clone());
-                let Some(socket) = socket.filter(|_| self.open.len() < MAX_CONNECTIONS) else {
+                let Some(socket) = socket else { return self.close(number) };
+                if self.open.len() >= MAX_CONNECTIONS {
                     return self.close(number);
-                };
+                }
                 let (requests, queue) = mpsc::channel(MAX_WAITING);
                 let forwarding = tokio::spawn(forward(number, socket, queue, self.outgoing.clone()));
                 let forwarding = AbortOnDropHandle::new(forwarding);
                 self.open.insert(number, Connection { requests, _forwarding: forwarding });
             }
             Message::SshData(number, bytes) => {
-                let sent = self.open.get(&number).map(|connection| connection.requests.try_send(bytes));
-                if matches!(sent, Some(Err(_))) {
+                if let Some(connection) = self.open.get(&number)
+                    && connection.requests.try_send(bytes).is_err()
+                {
                     self.close(number);
                 }
             }

@@ -1,5 +1,8 @@
-//! Node side of the connections to SSH agents: creates sockets for the commands of a build, and forwards each
-//! connection to the client.
+//! Node side of `RUN --mount=type=ssh`: creates sockets for the commands of a build, and forwards each
+//! connection to an SSH agent of the client.
+//!
+//! All connections are multiplexed over the build's stream. The node gives each connection a number, and
+//! sends `SshOpen`. Then both sides send `SshData` until one of them sends `SshClose`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -42,7 +45,7 @@ struct Shared {
 /// Open connections by number, with the senders for the data that the client sends.
 #[derive(Default)]
 struct Connections {
-    last: u32,
+    last_number: u32,
     open: BTreeMap<u32, mpsc::Sender<Vec<u8>>>,
 }
 
@@ -63,8 +66,9 @@ impl SshAgents {
             Message::SshData(number, bytes) => {
                 // A connection that does not read its data is closed, because this function must not wait for
                 // it.
-                let sent = connections.open.get(&number).map(|replies| replies.try_send(bytes));
-                if matches!(sent, Some(Err(_))) {
+                if let Some(replies) = connections.open.get(&number)
+                    && replies.try_send(bytes).is_err()
+                {
                     connections.open.remove(&number);
                 }
             }
@@ -85,7 +89,8 @@ impl SshAgents {
         let Some(shared) = self.0.as_ref().filter(|shared| shared.ids.contains(id)) else { return Ok(None) };
         let directory = TempDirectory::new_in(parent)?;
         let path = directory.path().join(SOCKET);
-        // The address of a socket has at most 107 bytes, so the path is shortened.
+        // A socket address has at most 107 bytes, so the socket is bound through the short path of the
+        // directory's file descriptor.
         let opened = File::open(directory.path())?;
         let listener = UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET}", opened.as_raw_fd()))?;
         chown(&path, Some(uid), Some(gid))?;
@@ -144,8 +149,8 @@ impl Connection {
         if connections.open.len() >= MAX_CONNECTIONS {
             return None;
         }
-        connections.last = connections.last.wrapping_add(1);
-        let number = connections.last;
+        connections.last_number = connections.last_number.wrapping_add(1);
+        let number = connections.last_number;
         let (sender, replies) = mpsc::channel(MAX_WAITING);
         connections.open.insert(number, sender);
         Some((Connection { shared: shared.clone(), number }, replies))

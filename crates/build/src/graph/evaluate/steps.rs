@@ -1,4 +1,5 @@
-//! Steps that change the root file system: commands and copied files.
+//! Turns `RUN`, `COPY` and `ADD` into steps that are ready to execute: variables are replaced, paths are
+//! absolute, and `--from` is resolved. Also parses and applies `--chmod`.
 
 use anyhow::{Context as _, Result, bail};
 use wharf_units::explicit_registry;
@@ -132,44 +133,48 @@ impl Evaluation<'_> {
         }
         let mut mounts = Vec::with_capacity(run.mounts.len());
         for written in &run.mounts {
-            let text = scope.expand_word(written, located.line)?;
-            let mut mount = Mount::parse(&text)
-                .map_err(|e| DockerfileError::new(located.line, format!("--mount={text}: {e:#}")))?;
-            mount.target = mount.target.map(|target| resolve_path(&self.config.working_dir, &target));
-            if mount.target.as_deref() == Some("/") {
-                return Err(DockerfileError::new(located.line, "a mount cannot replace the root directory"));
-            }
-            let origin = match &mount.kind {
-                MountKind::Bind { from, .. } | MountKind::Cache { from, .. } => {
-                    let origin = self.graph.resolve_origin(from.as_deref(), self.stage, located.line)?;
-                    // Clients choose the registries of short names before the build, when variables have no
-                    // values yet.
-                    if let Origin::Image(image) = &origin
-                        && explicit_registry(image).is_none()
-                        && from
-                            .as_ref()
-                            .is_some_and(|from| !find_copied_sources(&located.instruction).contains(from))
-                    {
-                        let message = format!(
-                            "--mount={written}: the registry of {image} is unknown: write it with its registry, or \
-                             mount a stage that begins with FROM {image}"
-                        );
-                        return Err(DockerfileError::new(located.line, message));
-                    }
-                    origin
-                }
-                // These mounts contain no files of a stage, image or context, so their origin is not used.
-                MountKind::Tmpfs { .. } | MountKind::Secret { .. } | MountKind::Ssh { .. } => {
-                    Origin::Context(None)
-                }
-            };
-            mounts.push((mount, origin));
+            mounts.push(self.evaluate_mount(written, scope, located)?);
         }
         let (env, proxies) = self.build_command_env();
         let cwd = resolve_path("/", &self.config.working_dir);
         let user = self.config.user.clone();
         let network = run.network;
         Ok(Step::Run(Box::new(RunStep { args, script, env, proxies, user, cwd, mounts, network })))
+    }
+
+    /// Parses the value of a `--mount`, as written in the Dockerfile, and resolves where its files come from.
+    fn evaluate_mount(
+        &self,
+        written: &str,
+        scope: &Scope<'_>,
+        located: &LocatedInstruction,
+    ) -> DockerfileResult<(Mount, Origin)> {
+        let text = scope.expand_word(written, located.line)?;
+        let mut mount = Mount::parse(&text)
+            .map_err(|e| DockerfileError::new(located.line, format!("--mount={text}: {e:#}")))?;
+        mount.target = mount.target.map(|target| resolve_path(&self.config.working_dir, &target));
+        if mount.target.as_deref() == Some("/") {
+            return Err(DockerfileError::new(located.line, "a mount cannot replace the root directory"));
+        }
+        let (MountKind::Bind { from, .. } | MountKind::Cache { from, .. }) = &mount.kind else {
+            // Other mounts contain no files of a stage, image or context, so their origin is not used.
+            return Ok((mount, Origin::Context(None)));
+        };
+        let origin = self.graph.resolve_origin(from.as_deref(), self.stage, located.line)?;
+        // The client chooses the registry for a short image name such as `alpine` before the build, when
+        // variables have no values yet. So a name that results from a variable must contain its registry.
+        let results_from_variable = |from: &String| !find_copied_sources(&located.instruction).contains(from);
+        if let Origin::Image(image) = &origin
+            && explicit_registry(image).is_none()
+            && from.as_ref().is_some_and(results_from_variable)
+        {
+            let message = format!(
+                "--mount={written}: the registry of {image} is unknown: write it with its registry, or \
+             mount a stage that begins with FROM {image}"
+            );
+            return Err(DockerfileError::new(located.line, message));
+        }
+        Ok((mount, origin))
     }
 
     /// Returns the step for `COPY` or `ADD`. `scope` contains the variables.
