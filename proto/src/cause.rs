@@ -1,5 +1,5 @@
-//! The parts of an error that programs act on. They travel beside its message, so that nobody has to parse
-//! that.
+//! Machine-readable cause of a failed gRPC call. It is sent in the metadata of the status, so that clients
+//! need not parse the error message.
 
 use std::fmt::Display;
 
@@ -13,7 +13,7 @@ const CAUSE_HEADER: &str = "wharf-cause-bin";
 const MAX_SIZE: usize = 1024;
 
 impl Cause {
-    /// Returns the cause for a name that no object of a kind has.
+    /// Returns the cause "there is no object of this kind with this name".
     #[must_use]
     pub fn missing(kind: impl Display, name: impl Display) -> Self {
         Cause { missing_kind: kind.to_string(), missing_name: name.to_string(), ..Cause::default() }
@@ -36,7 +36,7 @@ impl Cause {
     }
 }
 
-/// Returns the error of a call for a name that no object of a kind has.
+/// Returns the status `NotFound` for a missing object, with its cause attached.
 #[must_use]
 pub fn missing_error(kind: impl Display, name: impl Display) -> Status {
     Cause::missing(&kind, &name).attach(Status::not_found(format!("there is no {kind} {name}")))

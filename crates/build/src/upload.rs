@@ -1,5 +1,12 @@
-//! Client side of a build session: sends the request, the lists of files, and the contents that the node
-//! lacks.
+//! Client side of a build session. The client sends, in this order:
+//!
+//! 1. the request;
+//! 2. the file list of each context, to which the node replies with the digests that it lacks;
+//! 3. the contents with these digests;
+//! 4. the replies of SSH agents, until the build ends.
+//!
+//! Messages are defined in [`crate::wire`]. They are split into frames of the transport, which the caller
+//! provides. The caller also reads the node's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -73,8 +80,8 @@ impl<F: Send> Upload<F> {
         request: BuildRequest,
         mut missing: mpsc::Receiver<Vec<Digest>>,
     ) -> Result<()> {
-        // The names of the contexts are sent as separate messages. A node that does not support named
-        // contexts rejects these messages, instead of building another image.
+        // The name of each named context is also sent as a separate message. A node that does not support
+        // named contexts rejects this message, instead of ignoring the contexts and building the wrong image.
         let names: Vec<String> = request.contexts.keys().cloned().collect();
         self.send(&Message::Request(Box::new(request))).await?;
         // `None` is the main context.
@@ -138,8 +145,8 @@ impl<F: Send> Upload<F> {
             chunk.truncate(count);
             remaining -= count as u64;
             hasher.update(&chunk);
-            // The node never gets the end of a changed file, so the user sees this error and not the node's
-            // error.
+            // The digest is checked before the last chunk is sent, so that the user sees this error instead
+            // of the node's error about a wrong digest.
             if remaining == 0 && hasher.clone().finish() != digest {
                 return Err(changed());
             }

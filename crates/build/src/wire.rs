@@ -1,5 +1,14 @@
 //! Protocol between client and node for builds. Messages are sent in a byte stream, each after its type and
-//! length.
+//! length. A build exchanges these messages:
+//!
+//! ```text
+//! client -> node    Request, Entries*, (Context, Entries*)*, EndOfEntries
+//! node -> client    MissingContents*, EndOfMissingContents
+//! client -> node    (Content, Data*)*
+//! node -> client    Event*, Data* (if an archive was requested), Built
+//! ```
+//!
+//! While commands run, `SshOpen`, `SshData` and `SshClose` carry their connections to SSH agents.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::de::DeserializeOwned;

@@ -22,8 +22,8 @@ const TRAILER_LENGTH: u64 = 40;
 /// Largest accepted header in bytes, far more than headers have.
 const MAX_HEADER_LENGTH: u32 = 64 << 10;
 
-/// Largest accepted compression ratio. States compress less; files that unpack to more are meant to fill the
-/// memory.
+/// Largest accepted compression ratio. Real states compress less, so a higher ratio indicates a decompression
+/// bomb.
 const MAX_RATIO: u64 = 256;
 /// Decompressed size in bytes up to which states may exceed [`MAX_RATIO`].
 const UNLIMITED_SIZE: u64 = 64 << 20;
@@ -197,12 +197,11 @@ impl<F: Read + Seek> Backup<F> {
         if size == 0 || start[..compared] != MAGIC[..compared] {
             return Err(BackupError::NotABackup);
         }
-        let (format, length) = match start.split_first_chunk::<8>().map(|(_, rest)| rest) {
-            Some(&[a, b, c, d, e, f, g, h]) => {
-                (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]))
-            }
-            _ => return Err(BackupError::Incomplete),
+        let Some(&[f0, f1, f2, f3, l0, l1, l2, l3]) = start.get(MAGIC.len()..) else {
+            return Err(BackupError::Incomplete);
         };
+        let format = u32::from_le_bytes([f0, f1, f2, f3]);
+        let length = u32::from_le_bytes([l0, l1, l2, l3]);
         if format != FORMAT {
             return Err(BackupError::Format(format));
         }

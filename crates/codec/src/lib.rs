@@ -1,9 +1,10 @@
-//! Encoding of log entries and snapshots: one byte with the feature level that a reader must support, then
-//! `MessagePack` with named fields. Readers ignore unknown fields, and missing fields get their defaults. So
-//! data for a level may only contain what that level defines.
+//! Encoding of Raft's log entries and snapshots: one byte with the feature level that a reader must support,
+//! then `MessagePack` with named fields. Readers ignore unknown fields, and missing fields get their
+//! defaults. So data that is marked with a level must only contain what that level defines: an older reader
+//! would silently drop the rest.
 //!
-//! This is a crate of its own, because the decoder of the whole state is a large amount of code. A change of
-//! a `.proto` file does not compile it again, and agents do not wait for it.
+//! This is a separate crate to save build time, because the decoder of the whole state is a large amount of
+//! code. It is not recompiled when a `.proto` file changes, and the agent does not depend on it.
 
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
@@ -43,6 +44,7 @@ pub enum CodecError {
 #[must_use]
 pub fn encode_command(envelope: &Envelope) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
+    // Feature level 5 introduced the audit record, so older controllers must not read a command that has one.
     let audit_level = if envelope.audit.is_some() { Level::FIFTH } else { Level::FIRST };
     bytes.push(envelope.command.level().max(audit_level).0);
     write(&mut bytes, envelope);

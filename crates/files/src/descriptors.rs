@@ -52,6 +52,7 @@ pub fn receive(socket: RawFd) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
 /// # Errors
 /// If the message is empty, or the socket fails.
 pub fn send_whole(mut socket: &UnixStream, message: &[u8], fds: &[&OwnedFd]) -> io::Result<()> {
+    // The descriptors are attached to the first byte. The shutdown marks the end of the message.
     let (first, rest) = message.split_at_checked(1).ok_or(io::ErrorKind::InvalidInput)?;
     send(socket.as_raw_fd(), first, fds)?;
     socket.write_all(rest)?;

@@ -1,9 +1,15 @@
-//! Texts for which the holder of an account gets a certificate: tokens of programs, and one-time codes of
-//! users.
+//! Text formats of the secrets that an account exchanges for a certificate: tokens of programs, and one-time
+//! codes of users.
 //!
-//! A prefix is followed by Base64 for URLs of: the account's id, the secret, the hash of the authority, the
-//! addresses of the controllers and of the registry, and a checksum. The checksum detects a text that was not
-//! copied completely.
+//! A prefix (`wharf-token-` or `wharf-code-`) is followed by these parts in URL-safe Base64:
+//!
+//! ```text
+//! 16 bytes    id of the account
+//! 32 bytes    secret
+//! 32 bytes    hash of the CA certificate
+//! text        addresses of the controllers, with commas; optionally a space and the registry
+//! 4 bytes     checksum, which detects a text that was not copied completely
+//! ```
 
 use std::fmt;
 use std::str::FromStr;
@@ -67,7 +73,9 @@ impl AccessToken {
         let mut bytes =
             hex::decode(format!("{}{}{ca_hash}", self.account, self.secret.reveal())).unwrap_or_default();
         bytes.extend(addresses.join(",").bytes());
-        bytes.extend(registry.iter().flat_map(|registry| format!(" {registry}").into_bytes()));
+        if let Some(registry) = registry {
+            bytes.extend(format!(" {registry}").bytes());
+        }
         let checksum = digest(&SHA256, &bytes);
         bytes.extend(&checksum.as_ref()[..CHECKSUM_LENGTH]);
         write!(f, "{prefix}{}", URL_SAFE_NO_PAD.encode(bytes))
@@ -75,7 +83,10 @@ impl AccessToken {
 
     /// Parses the text after the prefix.
     fn decode(text: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(Some(text).filter(|text| text.len() <= MAX_LENGTH)?).ok()?;
+        if text.len() > MAX_LENGTH {
+            return None;
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_LENGTH>()?;
         if !digest(&SHA256, content).as_ref().starts_with(checksum) {
             return None;

@@ -1,7 +1,11 @@
-//! Certificate authority of a cluster. It signs the certificates of all members: controllers, agents,
+//! Certificate authority (CA) of a cluster. It signs the certificates of all members: controllers, agents,
 //! registries and admins. The controllers hold its private key as part of their replicated state.
 //!
-//! During a rotation, the authority has a successor, and both sign each certificate (see `trust.rs`).
+//! While the CA is being rotated, it has a successor. Each certificate is then issued twice, signed by the
+//! old and by the new CA, so that peers accept it whichever CA they trust (see `trust.rs`).
+//!
+//! Certificates are backdated by a "clock allowance", so that they are valid at once on machines whose clocks
+//! are behind.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -91,7 +95,7 @@ impl Authority {
         })
     }
 
-    /// Returns the authority of a rotation from this one to `successor`.
+    /// Starts a rotation: returns this CA with the `successor` that will replace it.
     #[must_use]
     pub fn with_successor(mut self, successor: Self) -> Self {
         self.certificate_pem = format!("{}\n{}", self.certificate_pem.trim_end(), successor.certificate_pem);
@@ -218,13 +222,15 @@ fn read_request(csr_pem: &str) -> Result<CertificateSigningRequestParams, Author
 
 /// Returns the requested names after the fixed name of the role.
 fn create_alternative_names(role: Role, names: &[SubjectName]) -> Result<Vec<SanType>, AuthorityError> {
-    // Names may not have been created by their validating parser, and reserved names distinguish the roles.
+    // The variants of `SubjectName` are public, so the names are validated again. A member with a reserved
+    // name could pose as a server of another role.
     for name in names {
         if let SubjectName::Dns(name) = name {
             name.parse::<SubjectName>()?;
         }
     }
-    // Certificates of agents from below feature level 5 can have names. A renewal drops them.
+    // Roles without servers get no names, even if the renewed certificate of an agent from below feature
+    // level 5 had some.
     let Some(role_name) = role.server_name() else { return Ok(Vec::new()) };
     [SubjectName::Dns(role_name.to_owned())]
         .iter()
@@ -264,7 +270,8 @@ fn choose_clock_allowance(lifetime: Duration) -> Duration {
     lifetime.clamp(MIN_CLOCK_ALLOWANCE, MAX_CLOCK_ALLOWANCE)
 }
 
-/// Returns the time between issue and expiry of a certificate with the given validity period.
+/// Returns the time between issue and expiry of a certificate with the given validity period. This reverses
+/// [`choose_clock_allowance`], because the period is the lifetime plus the allowance.
 pub(crate) fn remove_clock_allowance(period: Duration) -> Duration {
     let lifetime_if_long = period.saturating_sub(MAX_CLOCK_ALLOWANCE);
     let lifetime_if_short = period.saturating_sub(MIN_CLOCK_ALLOWANCE);

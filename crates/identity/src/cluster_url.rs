@@ -39,7 +39,10 @@ impl ClusterUrl {
 impl fmt::Display for ClusterUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}/{}", self.addresses.join(","), self.ca_hash)?;
-        self.registry.iter().try_for_each(|registry| write!(f, "{REGISTRY_PARAMETER}{registry}"))
+        if let Some(registry) = &self.registry {
+            write!(f, "{REGISTRY_PARAMETER}{registry}")?;
+        }
+        Ok(())
     }
 }
 

@@ -1,6 +1,10 @@
 //! Credentials of a cluster member: its certificate, its private key and the certificate of the cluster's
-//! authority. [`CredentialsCell`] shares them between all connections of a process, so that a renewed
+//! CA. [`CredentialsCell`] shares them between all connections of a process, so that a renewed
 //! certificate takes effect at once.
+//!
+//! During a rotation of the CA, credentials contain two CA certificates and two member certificates. The
+//! second member certificate is the "twin" of the first: it has the same key and identity, but the new CA has
+//! signed it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,8 +31,8 @@ pub struct Credentials {
     authorities: Vec<CertificateDer<'static>>,
     /// Hashes of these authorities.
     ca_hashes: Vec<CaHash>,
-    /// False if a crash has interrupted the saving of a renewal, so that the certificates belong to other
-    /// CAs.
+    /// True if there is exactly one certificate from each trusted CA. This is false after a crash between the
+    /// saving of the certificates and the saving of the CAs.
     is_consistent: bool,
     leaf: Leaf,
     certified_key: Arc<CertifiedKey>,
@@ -192,7 +196,7 @@ impl fmt::Debug for Credentials {
 #[derive(Clone)]
 pub struct CredentialsCell {
     current: watch::Sender<Arc<Credentials>>,
-    /// True if a controller has shown CAs that differ from the CAs in the credentials.
+    /// True if a controller has presented CAs in a TLS handshake that differ from the CAs in the credentials.
     is_outdated: watch::Sender<bool>,
 }
 
@@ -218,7 +222,7 @@ impl CredentialsCell {
         self.current.subscribe()
     }
 
-    /// Returns `true` if a connection has shown that a rotation of the authority has begun or ended. The
+    /// Returns `true` if a TLS handshake has revealed that a rotation of the CA has begun or ended. The
     /// credentials should then be renewed.
     pub fn is_outdated(&self) -> bool {
         *self.is_outdated.borrow()
@@ -230,9 +234,9 @@ impl CredentialsCell {
         let _ = self.is_outdated.subscribe().wait_for(|is_outdated| *is_outdated).await;
     }
 
-    /// Compares the credentials with the authorities that a controller has shown in a handshake.
-    pub(crate) fn compare_authorities(&self, shown: &[CaHash]) {
-        if !shown.is_empty() && !self.get().is_issued_by(shown) {
+    /// Marks the credentials as outdated if a controller has presented other CAs in a TLS handshake.
+    pub(crate) fn compare_authorities(&self, presented_cas: &[CaHash]) {
+        if !presented_cas.is_empty() && !self.get().is_issued_by(presented_cas) {
             self.is_outdated.send_replace(true);
         }
     }

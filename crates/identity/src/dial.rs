@@ -47,8 +47,8 @@ pub fn channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialErr
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
-/// Returns a [`channel`] for Raft messages, whose connection the other controller serves apart from all
-/// others.
+/// Returns a [`channel`] for Raft messages. It announces this purpose in the TLS handshake (ALPN), so that
+/// the other controller can serve the connection separately from all others.
 pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
     let target = DialTarget::new(address, cell, Protocols::Http2AndRaft)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
@@ -57,24 +57,26 @@ pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, Di
 /// Makes a handshake with the member of the cluster that has this role at `address`, and returns its
 /// certificate.
 pub async fn fetch_certificate(address: &str, role: Role, own: &Credentials) -> Result<Leaf, DialError> {
-    shake_hands(address, role, own, Protocols::Http2AndHttp1).await
+    fetch_server_certificate(address, role, own, Protocols::Http2AndHttp1).await
 }
 
 /// Returns the certificate of the controller at `address`, if it accepts HTTP/1.1 there, as Docker's clients
 /// need.
 pub async fn fetch_docker_certificate(address: &str, own: &Credentials) -> Result<Leaf, DialError> {
-    shake_hands(address, Role::Controller, own, Protocols::Http1).await
+    fetch_server_certificate(address, Role::Controller, own, Protocols::Http1).await
 }
 
-async fn shake_hands(
+async fn fetch_server_certificate(
     address: &str,
     role: Role,
     own: &Credentials,
     protocols: Protocols,
 ) -> Result<Leaf, DialError> {
-    // A separate cell keeps a server that is behind in a rotation from causing a renewal.
-    let stream =
-        DialTarget::new(address, &CredentialsCell::new(own.clone()), protocols)?.open_in_time(role).await?;
+    // The handshake marks a cell as outdated if the server presents other CAs. A temporary cell is used, so
+    // that a server that lags behind in a CA rotation does not trigger a renewal.
+    let stream = DialTarget::new(address, &CredentialsCell::new(own.clone()), protocols)?
+        .open_with_timeout(role)
+        .await?;
     Leaf::from_der(stream.server_certificate().unwrap_or_default())
         .map_err(|error| DialError::Tls { address: address.to_owned(), reason: error.to_string() })
 }
@@ -112,7 +114,7 @@ impl DialTarget {
         Self { address: address.into(), config, cell: None }
     }
 
-    async fn open_in_time(&self, role: Role) -> Result<ClientStream, DialError> {
+    async fn open_with_timeout(&self, role: Role) -> Result<ClientStream, DialError> {
         tokio::time::timeout(CONNECT_TIMEOUT, self.open(role)).await.map_err(|_| DialError::Unreachable {
             address: self.address.to_string(),
             reason: format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
@@ -173,7 +175,7 @@ fn create_connector(
 + 'static {
     tower::service_fn(move |_: Uri| {
         let target = target.clone();
-        async move { target.open_in_time(Role::Controller).await.map(TokioIo::new) }
+        async move { target.open_with_timeout(Role::Controller).await.map(TokioIo::new) }
     })
 }
 

@@ -72,7 +72,7 @@ impl Dialer {
     pub async fn connect(&self) -> Result<Connected, DialError> {
         let mut addresses = self.addresses().into_iter();
         let mut running = JoinSet::new();
-        let mut attempts = Vec::new();
+        let mut errors = Vec::new();
         loop {
             let next = addresses.next();
             let has_next = next.is_some();
@@ -89,15 +89,15 @@ impl Dialer {
             tokio::pin!(delay);
             loop {
                 tokio::select! {
-                    ended = running.join_next() => match ended {
+                    finished_attempt = running.join_next() => match finished_attempt {
                         None if has_next => break,
-                        None => return Err(combine_errors(attempts)),
+                        None => return Err(combine_errors(errors)),
                         Some(Ok(Ok(connected))) => {
                             self.prefer(&connected.address);
                             return Ok(connected);
                         }
-                        Some(Ok(Err(error))) => attempts.push(error),
-                        Some(Err(panic)) => attempts.push(DialError::Setup { reason: panic.to_string() }),
+                        Some(Ok(Err(error))) => errors.push(error),
+                        Some(Err(panic)) => errors.push(DialError::Setup { reason: panic.to_string() }),
                     },
                     () = &mut delay, if has_next => break,
                 }

@@ -1,4 +1,4 @@
-//! The writing half of streams that only change how they read or end.
+//! Macro for stream wrappers that pass all writes through to the wrapped stream.
 
 /// Implements `AsyncWrite` for a stream by passing each call to one of its fields.
 macro_rules! forward_writes {

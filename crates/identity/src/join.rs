@@ -115,13 +115,13 @@ pub async fn join_with_retries(
     details: &JoinDetails,
     directory: &IdentityDirectory,
 ) -> Result<JoinResult, JoinError> {
-    // A cluster has few controllers, so they can ask more often.
-    let (first, longest) = match details.role {
+    // A cluster has few controllers, so their frequent retries cause little load.
+    let (first_delay, max_delay) = match details.role {
         Role::Controller => (Duration::from_millis(250), Duration::from_secs(5)),
         _ => (Duration::from_secs(1), Duration::from_secs(15)),
     };
     let joined = (|| join(addresses, token, details.clone(), directory))
-        .retry(ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).without_max_times())
+        .retry(ExponentialBuilder::new().with_min_delay(first_delay).with_max_delay(max_delay).without_max_times())
         .when(JoinError::is_retryable)
         .notify(|error, delay| {
             tracing::warn!(%error, retry_seconds = delay.as_secs_f32(), "cannot join the cluster yet; retrying");

@@ -1,9 +1,9 @@
-//! Accepts TCP connections, and limits the number and the lifetime of those whose clients have not
-//! authenticated yet.
+//! Accepts TCP connections, and protects the server from clients that connect without authenticating.
 //!
-//! A listener whose limit is reached closes the oldest anonymous connection of the address that has most. A
-//! fixed limit for each address would instead lock out everybody behind the load balancer or the NAT of a
-//! stranger.
+//! A connection is "anonymous" until [`Admission::mark_authenticated`] is called. Anonymous connections are
+//! closed after a minute, and their number is limited. At the limit, the listener evicts the oldest anonymous
+//! connection of the origin (client address) with the most such connections. A fixed limit for each address
+//! would instead lock out all clients that share a load balancer or NAT gateway with an attacker.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -24,18 +24,20 @@ use tracing::{debug, warn};
 
 use crate::tcp::{TcpMonitor, reduce_delays};
 
-/// Time after which a connection is closed unless its client has authenticated. A join may take half of it.
+/// Time after which a connection is closed unless its client has authenticated. It is twice the timeout of a
+/// join request.
 const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(60);
-/// Time for which a full listener lets new connections wait after a client has connected or authenticated.
-/// Thousands of agents connect at once after an election, and must not replace each other.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// Interval at which a full listener looks for room.
-const ROOM_INTERVAL: Duration = Duration::from_millis(5);
+/// Time for which a full listener makes new connections wait instead of evicting. It starts when the oldest
+/// connection was accepted, and again whenever a client authenticates. Thousands of agents connect at once
+/// after an election, and must not evict each other.
+const EVICTION_DELAY: Duration = Duration::from_millis(250);
+/// Interval at which a full listener checks whether it can admit the waiting connection.
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay after an accept error, which usually means that descriptors or memory ran out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the address for which a client's work is counted. One machine usually has 64 bits of IPv6
-/// addresses.
+/// Returns the origin of a client, to which limits apply: its IPv4 address, or the /64 prefix of its IPv6
+/// address. One machine usually controls a whole /64.
 pub(crate) fn find_origin(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -43,12 +45,12 @@ pub(crate) fn find_origin(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Listener of a port that strangers can reach.
+/// Listener of a port that untrusted clients can reach.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
     max_anonymous: usize,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<AnonymousConnections>>,
 }
 
 impl Listener {
@@ -84,8 +86,8 @@ impl Listener {
 
     async fn admit(&self, tcp: TcpStream, remote: SocketAddr) -> AcceptedStream {
         let origin = find_origin(remote.ip());
-        while !self.table.lock().make_room(self.max_anonymous, origin, Instant::now()) {
-            sleep(ROOM_INTERVAL).await;
+        while !self.table.lock().evict_if_full(self.max_anonymous, origin, Instant::now()) {
+            sleep(CAPACITY_POLL_INTERVAL).await;
         }
         // This fails if the connection is lost, which its first read shows, too.
         let _ = reduce_delays(&tcp);
@@ -102,23 +104,23 @@ impl Listener {
 
 /// Anonymous connections of a listener.
 #[derive(Debug, Default)]
-struct Table {
-    /// Connections of each address, by their numbers. No address has none.
-    by_origin: HashMap<IpAddr, BTreeMap<u64, Anonymous>>,
+struct AnonymousConnections {
+    /// Connections of each origin, by ascending numbers, so the oldest comes first. No inner map is empty.
+    by_origin: HashMap<IpAddr, BTreeMap<u64, AnonymousConnection>>,
     count: usize,
     last_number: u64,
     last_authentication: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Anonymous {
+struct AnonymousConnection {
     accepted: Instant,
     connection: TcpMonitor,
     /// Task that closes the connection at the end of its lifetime.
     expiry: JoinHandle<()>,
 }
 
-impl Table {
+impl AnonymousConnections {
     fn insert(&mut self, origin: IpAddr, connection: TcpMonitor) -> u64 {
         let expiring = connection.clone();
         let expiry = tokio::spawn(async move {
@@ -127,15 +129,15 @@ impl Table {
         });
         self.count += 1;
         self.last_number += 1;
-        let entry = Anonymous { accepted: Instant::now(), connection, expiry };
+        let entry = AnonymousConnection { accepted: Instant::now(), connection, expiry };
         self.by_origin.entry(origin).or_default().insert(self.last_number, entry);
         self.last_number
     }
 
     fn remove(&mut self, origin: IpAddr, number: u64) -> Option<TcpMonitor> {
-        let own = self.by_origin.get_mut(&origin)?;
-        let removed = own.remove(&number)?;
-        if own.is_empty() {
+        let connections = self.by_origin.get_mut(&origin)?;
+        let removed = connections.remove(&number)?;
+        if connections.is_empty() {
             self.by_origin.remove(&origin);
         }
         self.count -= 1;
@@ -143,38 +145,45 @@ impl Table {
         Some(removed.connection)
     }
 
-    /// Returns whether a connection from `origin` can be added, after closing another connection if
-    /// necessary.
-    fn make_room(&mut self, maximum: usize, origin: IpAddr, now: Instant) -> bool {
+    /// Returns true if a connection from `origin` can be added now, after evicting another connection if
+    /// necessary. Returns false if it has to wait.
+    fn evict_if_full(&mut self, maximum: usize, origin: IpAddr, now: Instant) -> bool {
         if self.count < maximum {
             return true;
         }
-        let candidates = self.by_origin.iter().filter_map(|(other, connections)| {
-            let (number, oldest) = connections.first_key_value()?;
-            Some((connections.len(), Reverse(*number), *other, oldest.accepted))
-        });
-        let Some((most, Reverse(number), other, accepted)) = candidates.max() else { return true };
-        let is_unfair = most > self.by_origin.get(&origin).map_or(0, BTreeMap::len) + 1;
-        let last_progress = self.last_authentication.map_or(accepted, |last| last.max(accepted));
-        if !is_unfair && now < last_progress + PATIENCE {
+        // The origin with the most connections. In a tie, the origin with the oldest connection.
+        let busiest = self
+            .by_origin
+            .iter()
+            .max_by_key(|(_, connections)| (connections.len(), connections.keys().next().map(Reverse)));
+        let Some((&busiest_origin, connections)) = busiest else { return true };
+        let Some((&oldest_number, oldest)) = connections.first_key_value() else { return true };
+        let own_count = self.by_origin.get(&origin).map_or(0, BTreeMap::len);
+        // An origin with more than its fair share is evicted without delay.
+        let is_unfair = connections.len() > own_count + 1;
+        let last_progress =
+            self.last_authentication.map_or(oldest.accepted, |last| last.max(oldest.accepted));
+        if !is_unfair && now < last_progress + EVICTION_DELAY {
             return false;
         }
-        debug!(address = %other, "closing an anonymous connection, because there are too many");
-        self.remove(other, number).iter().for_each(TcpMonitor::shut_down);
+        debug!(address = %busiest_origin, "closing an anonymous connection, because there are too many");
+        if let Some(connection) = self.remove(busiest_origin, oldest_number) {
+            connection.shut_down();
+        }
         true
     }
 }
 
-/// Place of a connection among the anonymous ones of its listener.
+/// Handle to a connection's entry in its listener's table of anonymous connections.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<AnonymousConnections>>,
     origin: IpAddr,
     number: u64,
 }
 
 impl Admission {
-    /// Frees the connection from the limits for anonymous ones.
+    /// Exempts the connection from the timeout and from eviction.
     pub fn mark_authenticated(&self) {
         let mut table = self.table.lock();
         if table.remove(self.origin, self.number).is_some() {
@@ -198,7 +207,7 @@ impl AcceptedStream {
         self.remote
     }
 
-    /// Returns the place of this connection.
+    /// Returns the handle with which this connection is marked as authenticated.
     pub fn admission(&self) -> &Admission {
         &self.admission
     }
@@ -207,7 +216,7 @@ impl AcceptedStream {
         &self.monitor
     }
 
-    /// Lets the current runtime wait for the connection's data, instead of the one that has accepted it.
+    /// Registers the socket with the current Tokio runtime, instead of the runtime that has accepted it.
     pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let copy = TcpStream::from_std(self.tcp.as_fd().try_clone_to_owned()?.into())?;
         self.monitor.reattach(&copy);

@@ -1,5 +1,6 @@
-//! Client without a certificate: reads a cluster's providers of logins, and exchanges a proof of an identity
-//! for a certificate.
+//! Client for the calls that need no certificate: it lists a cluster's identity providers, and exchanges a
+//! proof of identity (such as a token or a one-time code) for a certificate. It trusts the controllers by the
+//! CA hash in the cluster's URL.
 
 use std::time::Duration;
 
@@ -70,6 +71,7 @@ impl LoginClient {
         })
     }
 
+    /// Makes a call, and retries it until the timeout while no controller is available.
     async fn call<T, F>(&self, call: impl Fn(IdentityApiClient<Channel>) -> F) -> Result<T, LoginError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -87,7 +89,8 @@ impl LoginClient {
                 Ok(Err(error @ LoginError::Unavailable(_))) => last_error = error,
                 Ok(result) => return result,
             }
-            // A controller that accepts connections may be cut off from the others.
+            // The next attempt starts with another controller, because this controller may accept connections
+            // while it is partitioned from the others.
             let step = addresses.len().min(1);
             addresses.rotate_left(step);
             sleep(RETRY_DELAY).await;

@@ -48,9 +48,12 @@ impl Peer {
         }
     }
 
-    /// Frees the connection from the limits for anonymous ones. A client certificate has done that already.
+    /// Exempts the connection from the listener's limits for anonymous connections. Connections with a client
+    /// certificate are exempt already.
     pub fn mark_authenticated(&self) {
-        self.admission.iter().for_each(Admission::mark_authenticated);
+        if let Some(admission) = &self.admission {
+            admission.mark_authenticated();
+        }
     }
 
     /// Returns the identity if its role is allowed and its certificate is valid now.

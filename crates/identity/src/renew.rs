@@ -1,5 +1,10 @@
-//! Renews the certificate of a member before it expires, and when a rotation of the authority begins or ends.
-//! A background task of each agent, controller and registry does this.
+//! Renews the certificate of a member. A background task of each agent, controller and registry runs two
+//! loops:
+//!
+//! * `keep_renewing` requests a new certificate after about two thirds of the lifetime, and whenever a
+//!   rotation of the cluster's CA begins or ends.
+//! * `keep_confirming` reports to the cluster that the member has stored a certificate of the new CA. The
+//!   rotation waits for these confirmations before it drops the old CA.
 
 use std::time::{Duration, SystemTime};
 
@@ -25,8 +30,8 @@ use crate::store::{IdentityDirectory, StoreError};
 
 /// Timeout for the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval at which a registry looks for a rotation of the authority, and at which failed steps of one are
-/// repeated.
+/// Interval at which a registry polls for a CA rotation, and at which failed renewals and confirmations are
+/// retried during a rotation.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(3);
 /// Longest sleep between checks of the clock. A single long sleep could end too late if the clock is set or
 /// the machine is suspended.
@@ -38,8 +43,8 @@ pub(crate) fn choose_renewal_time(credentials: &Credentials) -> SystemTime {
     let lifetime = credentials.lifetime();
     let hash = digest(&SHA256, credentials.cert_der());
     // At most a fifteenth of the lifetime, which is the difference between 2/3 and 3/5.
-    let advance = lifetime / 15 * u32::from(hash.as_ref()[0]) / 256;
-    credentials.not_after() - lifetime / 3 - advance
+    let jitter = lifetime / 15 * u32::from(hash.as_ref()[0]) / 256;
+    credentials.not_after() - lifetime / 3 - jitter
 }
 
 /// Returns the delay before the next attempt after a number of consecutive failures. The delay starts at a
@@ -100,7 +105,7 @@ async fn wait_for_rotation(cell: &CredentialsCell, dialer: &Dialer) {
     match role {
         // A controller reads the authorities in its own state.
         Role::Controller => std::future::pending().await,
-        // A registry has no permanent connection that controllers could end.
+        // A registry has no permanent connection whose next handshake would reveal the rotation, so it polls.
         Role::Registry => {
             while !cell.is_outdated() {
                 tokio::time::sleep(ROTATION_INTERVAL).await;
@@ -108,7 +113,8 @@ async fn wait_for_rotation(cell: &CredentialsCell, dialer: &Dialer) {
                 let _ = dialer.connect().await;
             }
         }
-        // A controller that is behind the others causes needless renewals. The delay limits their rate.
+        // A controller that lags behind the others presents outdated CAs, and so causes needless renewals.
+        // The delay limits their rate.
         Role::Agent | Role::Admin | Role::User => {
             cell.wait_until_outdated().await;
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -181,7 +187,8 @@ pub async fn renew(current: &Credentials, channel: Channel) -> Result<Credential
     let response = wait_for_response(client.renew(RenewRequest { csr_pem: key.csr_pem })).await?;
     let renewed = Credentials::from_pem(&response.ca_pem, &response.cert_pem, &key.key_pem)
         .map_err(InvalidResponse::Credentials)?;
-    // Each step of a rotation keeps one authority.
+    // Old and new credentials always have a CA in common: a rotation first adds the new CA, and later removes
+    // the old CA.
     if !current.ca_hashes().iter().any(|hash| renewed.trusts(*hash)) {
         return Err(InvalidResponse::Authority.into());
     }

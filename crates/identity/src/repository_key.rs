@@ -1,11 +1,12 @@
-//! Key of the cluster's repository for backups. Only controllers and the clients of admins have it.
+//! Master key of the cluster's backup storage. Only controllers and the clients of admins have it.
 //!
-//! A node runs restic, so it gets the password of one restic repository. That password reveals neither this
-//! key nor the other passwords, and does not decrypt the state.
+//! The key encrypts backups of the replicated state, and the password of each restic repository is derived
+//! from it. A node that runs restic gets only the password of that repository, which reveals neither this key
+//! nor the other passwords.
 
 use crate::vault::{VaultError, VaultKey};
 
-// Existing backups depend on both contexts.
+// These strings separate the two uses of the key. Changing them would make existing backups unreadable.
 const PASSWORD_CONTEXT: &str = "backup/password";
 const STATE_CONTEXT: &str = "backup/state";
 

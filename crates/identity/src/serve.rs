@@ -42,7 +42,8 @@ impl TlsIncoming {
     /// Returns the connections that `is_selected` accepts, and the others. Accepting ends when either is
     /// dropped.
     pub fn split(mut self, is_selected: fn(&ServerStream) -> bool) -> (Self, Self) {
-        let [(to_selected, selected), (to_others, others)] = [(); 2].map(|()| mpsc::channel(QUEUE_CAPACITY));
+        let (to_selected, selected) = mpsc::channel(QUEUE_CAPACITY);
+        let (to_others, others) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(async move {
             let distribute = async {
                 while let Some(stream) = self.accepted.recv().await {
@@ -76,8 +77,8 @@ pub fn tls_incoming(listener: TcpListener, config: Arc<ServerConfig>) -> TlsInco
     tls_incoming_of_member(listener, config, None)
 }
 
-/// Accepts connections like [`tls_incoming`]. `cell` has the credentials of a server that is a member of a
-/// cluster. Its connections then follow rotations of the authority, see [`ServerStream`].
+/// Accepts connections like [`tls_incoming`]. `cell` contains the credentials of a server that is a member of
+/// a cluster. Its connections then react to rotations of the CA, see [`ServerStream`].
 pub fn tls_incoming_of_member(
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -98,7 +99,8 @@ pub fn grpc_server() -> Server {
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// Returns a gRPC server for connections without a client certificate, which can hold only little memory.
+/// Returns a gRPC server for connections without a client certificate. Its small limits bound the memory that
+/// such a client can occupy.
 pub fn anonymous_grpc_server() -> Server {
     Server::builder()
         .max_concurrent_streams(MAX_ANONYMOUS_STREAMS)
@@ -124,11 +126,12 @@ async fn accept_all(
         let acceptor = acceptor.clone();
         let ready = ready.clone();
         let warnings = warnings.clone();
-        // Read before the handshake, so that no change during it is missed.
-        let own = cell.as_ref().map(|cell| (cell.get(), cell.subscribe()));
+        // The credentials are read before the handshake, so that a replacement during the handshake is not
+        // missed.
+        let own_credentials = cell.as_ref().map(|cell| (cell.get(), cell.subscribe()));
         handshakes.spawn(async move {
             let Some(mut stream) = perform_handshake(acceptor, tcp, &warnings).await else { return };
-            if let Some((credentials, replacements)) = own {
+            if let Some((credentials, replacements)) = own_credentials {
                 stream.follow_rotations(credentials, replacements);
             }
             // Fails if the server is stopping.
@@ -149,10 +152,13 @@ async fn perform_handshake(
     let tls = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
-            match find_cause::<rustls::Error>(&error).filter(|_| warnings.count_failure(remote.ip())) {
-                Some(tls) => warn!(%remote, reason = describe_tls_error(tls), "rejected a TLS connection"),
+            match find_cause::<rustls::Error>(&error) {
+                // The throttle limits the number of warnings for each client address.
+                Some(tls) if warnings.count_failure(remote.ip()) => {
+                    warn!(%remote, reason = describe_tls_error(tls), "rejected a TLS connection");
+                }
                 // Port scans and probes of load balancers cause this too.
-                None => debug!(%remote, %error, "connection lost in its TLS handshake"),
+                _ => debug!(%remote, %error, "connection lost in its TLS handshake"),
             }
             return None;
         }

@@ -28,9 +28,9 @@ const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 /// TLS connection of a server. It ends when the client certificate that it was opened with expires. A client
 /// with a renewed certificate can reconnect.
 ///
-/// It also ends when the server stops trusting an authority, which may have signed that certificate. A
-/// controller ends the connections of agents at each change of the authorities, because an agent learns of
-/// them in a handshake.
+/// It also ends when the server stops trusting a CA, because that CA may have signed the client's
+/// certificate. In addition, a controller ends the connections of agents whenever its set of CAs changes: an
+/// agent notices a CA rotation only in a new handshake.
 #[derive(Debug)]
 pub struct ServerStream {
     inner: TlsStream<AcceptedStream>,
@@ -59,19 +59,21 @@ impl ServerStream {
         Ok(Self { inner, peer, expiry, rotation: None })
     }
 
-    /// Lets the connection end with rotations. `own` are the server's credentials from before the handshake.
+    /// Makes the connection end when a CA rotation requires it. `own` are the server's credentials from
+    /// before the handshake, and `replacements` delivers its later credentials.
     pub(crate) fn follow_rotations(
         &mut self,
         own: Arc<Credentials>,
         mut replacements: watch::Receiver<Arc<Credentials>>,
     ) {
         let Some(client) = self.peer.identity() else { return };
-        let needs_notice = client.role == Role::Agent && own.identity().role == Role::Controller;
+        let is_agent_at_controller = client.role == Role::Agent && own.identity().role == Role::Controller;
         let rotation = tokio::spawn(async move {
             let mut trusted = own.ca_hashes().to_vec();
             let ends_connection = |next: &Arc<Credentials>| {
                 let previous = std::mem::replace(&mut trusted, next.ca_hashes().to_vec());
-                previous.iter().any(|hash| !next.trusts(*hash)) || (needs_notice && previous != trusted)
+                let was_ca_removed = previous.iter().any(|hash| !next.trusts(*hash));
+                was_ca_removed || (is_agent_at_controller && previous != trusted)
             };
             if replacements.wait_for(ends_connection).await.is_err() {
                 // The credentials cannot change any more.
@@ -86,7 +88,7 @@ impl ServerStream {
         &self.peer
     }
 
-    /// Returns the place of this connection among the anonymous ones.
+    /// Returns the handle with which this connection is marked as authenticated.
     pub fn admission(&self) -> &Admission {
         self.inner.get_ref().0.admission()
     }
@@ -102,7 +104,7 @@ impl ServerStream {
             && self.peer.identity().is_some_and(|client| client.role == Role::Controller)
     }
 
-    /// Lets the current runtime wait for the connection's data, instead of the one that has accepted it.
+    /// Registers the socket with the current Tokio runtime, instead of the runtime that has accepted it.
     pub fn move_to_current_runtime(mut self) -> io::Result<Self> {
         self.inner.get_mut().0.move_to_current_runtime().map(|()| self)
     }

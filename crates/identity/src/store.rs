@@ -5,7 +5,9 @@
 //! another file, then the certificate, and then renames the key. After a crash at any point, one of the two
 //! keys matches the certificate.
 //!
-//! `former-authorities` has the hashes of the authorities that rotations have replaced, one in each line.
+//! `former-authorities` lists the hashes of the CAs that rotations have replaced, one per line. A member
+//! keeps its original join token in its configuration, and this list shows that the token belongs to the same
+//! cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,6 +50,7 @@ impl IdentityDirectory {
         let (Some(ca), Some(cert)) = (self.read(CA_FILE)?, self.read(CERTIFICATE_FILE)?) else {
             return Ok(None);
         };
+        // If the new key matches the certificate, a renewal was interrupted before its last step.
         if let Some(next) = self.read(NEXT_KEY_FILE)?
             && let Ok(credentials) = Credentials::from_pem(&ca, &cert, &next)
         {
@@ -72,14 +75,14 @@ impl IdentityDirectory {
         self.promote_key()
     }
 
-    /// Returns `true` if the cluster of the stored credentials has this authority, or had it before a
-    /// rotation. A member keeps the token with which it has joined in its configuration.
+    /// Returns `true` if this CA is a current or former CA of the cluster of the stored credentials.
     pub fn has_known_authority(&self, stored: &Credentials, authority: CaHash) -> Result<bool, StoreError> {
         let former = self.read(FORMER_AUTHORITIES_FILE)?.unwrap_or_default();
         Ok(stored.trusts(authority) || former.contains(&authority.to_string()))
     }
 
-    /// Records the stored authorities that `next` no longer trusts, if it continues their rotation.
+    /// Records the stored CAs that `next` no longer trusts. If `next` trusts none of the stored CAs, it does
+    /// not result from a rotation, and nothing is recorded.
     fn record_former_authorities(&self, next: &Credentials) -> Result<(), StoreError> {
         // A file that is missing or damaged names no authority.
         let stored = self.read(CA_FILE)?.and_then(|pem| parse_all_pem(&pem).ok()).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! TCP connections of the cluster: their options, and what the kernel knows about their other end.
+//! TCP connections of the cluster: socket options for low latency, and a monitor that reads from the kernel
+//! whether the remote machine still responds.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -37,7 +38,8 @@ pub struct TcpState {
     pub retransmissions: u32,
 }
 
-/// Reads the state of a connection, or ends it, without keeping it open.
+/// Handle that reads the state of a connection, or ends it, without owning its socket. The descriptor is
+/// `None` after the connection was closed.
 #[derive(Debug, Clone, Default)]
 pub struct TcpMonitor(Arc<Mutex<Option<RawFd>>>);
 

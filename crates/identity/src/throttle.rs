@@ -29,8 +29,10 @@ pub struct Throttle(Mutex<Addresses>);
 
 #[derive(Debug, Default)]
 struct Addresses {
-    /// Each permit and each waiting attempt holds a reference.
+    /// Semaphore of each address. Permits and waiting attempts hold references to it, so an address is idle
+    /// if this map has the only reference.
     permits: HashMap<IpAddr, Arc<Semaphore>>,
+    /// Number of addresses at which the idle addresses are removed next.
     cleanup_size: usize,
 }
 
@@ -46,18 +48,22 @@ impl Throttle {
         self.find_semaphore(address).try_acquire_owned().ok().map(|permit| AttemptPermit(Some(permit)))
     }
 
-    /// Counts a failure. Returns false if the address has had too many of them just now.
+    /// Records a failed attempt. Returns false if the address has exceeded its rate of failures.
     pub fn count_failure(&self, address: IpAddr) -> bool {
         self.try_acquire(address).is_some()
     }
 
     fn find_semaphore(&self, address: IpAddr) -> Arc<Semaphore> {
-        let mut known = self.0.lock();
-        if known.permits.len() >= known.cleanup_size {
-            known.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
-            known.cleanup_size = MIN_CLEANUP_SIZE.max(2 * known.permits.len());
+        let mut addresses = self.0.lock();
+        if addresses.permits.len() >= addresses.cleanup_size {
+            addresses.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
+            addresses.cleanup_size = MIN_CLEANUP_SIZE.max(2 * addresses.permits.len());
         }
-        known.permits.entry(find_origin(address)).or_insert_with(|| Arc::new(Semaphore::new(PERMITS))).clone()
+        addresses
+            .permits
+            .entry(find_origin(address))
+            .or_insert_with(|| Arc::new(Semaphore::new(PERMITS)))
+            .clone()
     }
 }
 

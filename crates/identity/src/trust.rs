@@ -1,11 +1,12 @@
-//! Verifies the certificates of other members with the authorities that are trusted at the moment of the
-//! handshake.
+//! Verifies the certificates of other members with the CAs that are trusted at the moment of the handshake.
 //!
-//! During a rotation of the authority, each member has two certificates with the same key and content: one of
-//! the old authority, and its *twin* of the new one. It sends both, the old one first. Programs that know
-//! nothing of twins, such as `docker`, verify the first. The verifiers here accept either, so members that
-//! are at different steps of the rotation can connect. A certificate of the old authority for the new one
-//! would not do: `docker` refuses it, because the old authority may not sign further authorities.
+//! During a rotation of the CA, each member has two certificates with the same key and content: the first is
+//! signed by the old CA, and its *twin* by the new CA. The member sends both, in this order. Programs that
+//! know nothing of twins, such as `docker`, verify only the first. The verifiers here accept either, so
+//! members at different steps of the rotation can connect.
+//!
+//! Cross-signing the new CA with the old CA would not work: the old CA may not sign other CAs, so `docker`
+//! would refuse the chain.
 
 use std::sync::Arc;
 
@@ -23,9 +24,9 @@ use crate::certificate::{Leaf, parse_certificate};
 use crate::credentials::CredentialsCell;
 use crate::token::CaHash;
 
-/// Returns the certificate in `others` that has the key and the content of `first`. The handshake proves that
-/// the peer has the key of `first`, and servers read the identity there, so a certificate with any difference
-/// must not vouch for it.
+/// Returns the twin of `first`: the next certificate in the chain (`others`), if it has the same key and
+/// content. Servers read the peer's identity from `first`, and the handshake proves only the possession of
+/// that key. So a valid certificate with any difference must not count as a proof for `first`.
 pub(crate) fn find_twin<'a, 'der>(
     first: &CertificateDer<'_>,
     others: &'a [CertificateDer<'der>],
@@ -69,8 +70,8 @@ pub(crate) fn verify_server(
     })
 }
 
-/// Verifies servers with the current authorities of a cell, and tells the cell which authorities the server
-/// has.
+/// Verifies servers with the current CAs of a cell. It also reports the server's CAs to the cell, which
+/// thereby notices a rotation.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier(pub(crate) CredentialsCell);
 
@@ -83,9 +84,9 @@ impl ServerTrust for ServerVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         verify_server(self.0.get().authorities(), (first, others), name, now)?;
-        // Nothing here is trusted: the comparison only causes a renewal.
-        let shown = others.iter().filter(|der| parse_certificate(der).is_ok_and(|x509| x509.is_ca()));
-        self.0.compare_authorities(&shown.map(|der| CaHash::of_der(der)).collect::<Vec<_>>());
+        // These CA certificates are not verified, which is safe because a difference only triggers a renewal.
+        let presented_cas = others.iter().filter(|der| parse_certificate(der).is_ok_and(|x509| x509.is_ca()));
+        self.0.compare_authorities(&presented_cas.map(|der| CaHash::of_der(der)).collect::<Vec<_>>());
         Ok(())
     }
 }

@@ -1,6 +1,9 @@
-//! Checks the join token of a member that already has an identity. A member that was off when a rotation of
-//! the authority began does not know the authority in the current token, just as if the token belonged to
-//! another cluster.
+//! Checks the join token in the configuration of a member that already has an identity.
+//!
+//! A token contains the hash of a CA. If the member does not know this CA, either the token belongs to
+//! another cluster, or the member was offline when a rotation of its own cluster's CA began. To tell these
+//! cases apart, the member connects to each controller twice: with its stored credentials, and trusting only
+//! the token's CA. If both succeed, the token is of the same cluster.
 
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -11,9 +14,9 @@ use crate::store::{IdentityDirectory, StoreError};
 use crate::tls::build_pinned_config;
 use crate::token::{CaHash, JoinToken};
 
-/// Returns whether a token cannot be used together with a stored identity: it is of another cluster, or the
-/// identity has missed a whole rotation. The controllers at `addresses` decide. Without their answer, the
-/// member keeps its identity, because it has to work without controllers.
+/// Returns whether a token cannot be used together with a stored identity: the token is of another cluster,
+/// or the identity has missed a whole rotation. If no controller at `addresses` is reachable, the result is
+/// false, because the member must keep working without controllers.
 pub async fn is_foreign_token(
     token: &JoinToken,
     stored: &Credentials,
@@ -35,7 +38,8 @@ pub async fn is_foreign_token(
     while let Some(attempt) = attempts.join_next().await {
         match attempt {
             Ok(Ok(())) => return Ok(false),
-            // An expired identity would be replaced by one of whatever cluster the token belongs to.
+            // `Expired` also counts, because an expired identity would be replaced by an identity in whatever
+            // cluster the token belongs to.
             Ok(Err(DialError::Tls { .. } | DialError::OtherCluster { .. } | DialError::Expired { .. })) => {
                 is_foreign = true;
             }
@@ -53,9 +57,9 @@ pub async fn is_foreign_token(
 }
 
 /// Succeeds if a controller has certificates of the member's authority and of the token's.
-async fn connect_with_both(address: String, own: CredentialsCell, of_token: CaHash) -> Result<(), DialError> {
+async fn connect_with_both(address: String, own: CredentialsCell, token_ca: CaHash) -> Result<(), DialError> {
     connect(&address, &own).await?;
     let config =
-        build_pinned_config(of_token).map_err(|error| DialError::Setup { reason: error.to_string() })?;
+        build_pinned_config(token_ca).map_err(|error| DialError::Setup { reason: error.to_string() })?;
     connect_with(&address, DialTarget::anonymous(&address, config)).await.map(drop)
 }

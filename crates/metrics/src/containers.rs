@@ -11,8 +11,8 @@ use wharf_proto::{
     v1::Usage,
 };
 
-/// Labels of Compose, which dashboards use beside the labels of Swarm. Others could have any number of
-/// values.
+/// Labels of Compose that dashboards use beside the labels of Swarm. Other container labels are not exported,
+/// because their cardinality is unbounded.
 const COMPOSE_LABELS: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
 /// Period of the limits of CPU time, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
@@ -51,7 +51,7 @@ pub fn add_container(page: &mut Page, node: &Labels, container: &Container<'_>, 
 fn create_labels(node: &Labels, container: &Container<'_>) -> Labels {
     let Container { task, spec, .. } = container;
     let (name, swarm_labels) = task.describe_container();
-    let labels = node
+    let mut labels = node
         // Dashboards select containers by this beginning of their cgroup.
         .with("id", &format!("/docker/{}", container_id(task.id)))
         .with("name", &name)
@@ -61,10 +61,10 @@ fn create_labels(node: &Labels, container: &Container<'_>) -> Labels {
         .with("task", container.name);
     let compose_labels =
         COMPOSE_LABELS.into_iter().filter_map(|key| Some((key, spec.labels.get(key)?.clone())));
-    let add = |labels: Labels, (key, value): (&str, String)| {
-        labels.with(&format!("container_label_{}", key.replace('.', "_")), &value)
-    };
-    swarm_labels.into_iter().chain(compose_labels).fold(labels, add)
+    for (key, value) in swarm_labels.into_iter().chain(compose_labels) {
+        labels = labels.with(&format!("container_label_{}", key.replace('.', "_")), &value);
+    }
+    labels
 }
 
 fn add_counters(page: &mut Page, labels: &Labels, usage: &Usage) {

@@ -75,7 +75,8 @@ impl Page {
         let _ = writeln!(lines, "{name}_sum{{{0}}} {sum}\n{name}_count{{{0}}} {count}", labels.0);
     }
 
-    /// Adds the series of another page. Each of its metrics begins with a line `# HELP`.
+    /// Adds the series of another page, in which each metric begins with a line `# HELP`. The `#` lines of
+    /// metrics that this page already has are skipped.
     pub fn merge(&mut self, text: &str) {
         let mut current = None;
         let mut is_new = false;
@@ -84,7 +85,9 @@ impl Page {
                 is_new = !self.metrics.contains_key(name);
                 current = Some(self.metrics.entry(name.to_owned()).or_default());
             }
-            if let Some(lines) = current.as_mut().filter(|_| is_new || !line.starts_with('#')) {
+            if let Some(lines) = &mut current
+                && (is_new || !line.starts_with('#'))
+            {
                 lines.extend([line, "\n"]);
             }
         }

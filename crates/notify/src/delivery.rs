@@ -1,5 +1,8 @@
-//! Delivers a message over HTTP, through a client of the caller. A target can have several recipients, which
-//! fail independently.
+//! Delivers a notification over HTTP, through a client that the caller provides.
+//!
+//! A target (a notification channel) can have several recipients, such as the chats of Telegram, which fail
+//! independently. After a failure, the caller retries the whole message. [`DeliveryState`] remembers which
+//! recipients have accepted it already, so that they do not receive it twice.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +28,7 @@ pub trait HttpClient: Sync {
     fn send(&self, request: Request) -> impl Future<Output = Result<Response, Failure>> + Send;
 }
 
-/// Result of a delivery that needs no repetition.
+/// Result of a delivery that needs no retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivered {
     /// All recipients have the message.
@@ -41,9 +44,10 @@ pub struct DeliveryState {
     pub(crate) matrix: matrix::Session,
 }
 
-/// Recipients that have a message while others still lack it.
+/// Recipients that have accepted the message that is being retried.
 #[derive(Default)]
 pub(crate) struct AcceptedBy {
+    /// Number of that message.
     message: u64,
     recipients: BTreeSet<String>,
 }
@@ -60,22 +64,24 @@ impl AcceptedBy {
         self.recipients.insert(recipient.to_owned());
     }
 
-    /// Decides whether a message is done, from the failures of its last attempt.
+    /// Decides from the failures of the last attempt whether a message is done (`Ok`) or must be retried
+    /// (`Err`).
     pub(crate) fn conclude(
         &mut self,
         message: &Message,
         failures: Vec<Failure>,
     ) -> Result<Delivered, Failure> {
-        let has_reader = self.message == message.number && !self.recipients.is_empty();
-        // The failure that another attempt is most likely to end decides.
+        let was_accepted_by_any = self.message == message.number && !self.recipients.is_empty();
+        // The most recoverable failure decides, so the message is retried if any recipient may still accept
+        // it.
         let failure =
             failures.into_iter().min_by_key(|failure| (failure.kind, failure.retry_after.is_none()));
         let delivered = match failure {
             None => Delivered::Completely,
-            // A chat that was deleted must not keep all later messages from the others.
+            // A chat that was deleted must not block all later messages for the other recipients.
             Some(failure)
                 if failure.kind != FailureKind::Temporary
-                    && has_reader
+                    && was_accepted_by_any
                     && message.kind != MessageKind::Test =>
             {
                 Delivered::Partly(format!("{}; the others get their messages", failure.reason))
@@ -87,8 +93,8 @@ impl AcceptedBy {
     }
 }
 
-/// Adds the position of a recipient to a failure, if there are several. Its name is part of the URL, and so a
-/// secret.
+/// Adds the position of a recipient to a failure, such as "chat 2 of 3", if there are several. The
+/// recipient's name is not used, because it is part of the secret URL.
 pub(crate) fn name_recipient(failure: Failure, noun: &str, index: usize, count: usize) -> Failure {
     match count {
         1 => failure,
@@ -134,18 +140,20 @@ impl Hook {
         check_response(self, &response, now)
     }
 
-    /// Returns another body, if the response says that the service would accept it.
+    /// Returns a corrected request body to retry at once, if the response shows what the service has refused.
     fn correct_body(&self, sent: &str, response: &Response) -> Option<String> {
         let mut body = serde_json::from_str::<Value>(sent).ok()?;
         let answer = response.parse_json();
         let fields = body.as_object_mut()?;
-        let replaced = match self.format {
+        let was_changed = match self.format {
             // A group gets a new id when it becomes a supergroup.
-            Format::Telegram { .. } => fields
-                .insert("chat_id".to_owned(), answer["parameters"]["migrate_to_chat_id"].as_i64()?.into()),
-            Format::Ntfy if answer["code"] == NTFY_MAIL_LIMIT => fields.remove("email"),
-            _ => None,
+            Format::Telegram { .. } => {
+                let new_chat_id = answer["parameters"]["migrate_to_chat_id"].as_i64()?;
+                fields.insert("chat_id".to_owned(), new_chat_id.into()).is_some()
+            }
+            Format::Ntfy if answer["code"] == NTFY_MAIL_LIMIT => fields.remove("email").is_some(),
+            _ => false,
         };
-        replaced.map(|_| body.to_string())
+        was_changed.then(|| body.to_string())
     }
 }

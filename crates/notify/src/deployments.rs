@@ -1,5 +1,9 @@
-//! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many
-//! services have changed. Also reports the new images of services that do not install them.
+//! Creates the notifications about deployments and about available image updates.
+//!
+//! For each target (a notification channel), the replicated `NotifyTarget::deployed` stores up to which time
+//! each stack, and the images of each service, were reported. A stack that was updated later is reported when
+//! all its rollouts have ended, in a single message however many services have changed. The functions return
+//! a `TargetUpdate` with the message and the new times, where `None` deletes an entry.
 
 use std::time::Duration;
 
@@ -32,8 +36,8 @@ enum Outcome {
     Failed(String),
 }
 
-/// Returns the decision about the first stack that needs one. `selects` tells whether the target gets
-/// messages about a stack.
+/// Returns the update for the first stack that was removed, or whose deployment has ended. `selects` returns
+/// whether the target receives messages about a stack.
 pub(crate) fn decide(
     state: &State,
     target: &NotifyTarget,
@@ -57,11 +61,12 @@ pub(crate) fn decide(
         let reported =
             target.deployed.get(&ChangeSubject::Stack(stack.name.clone())).copied().unwrap_or_default();
         let is_due = stack.updated > reported && stack.name != RUN_STACK && selects(&stack.name);
-        is_due.then(|| describe_stack(state, stack, reported, now)).flatten()
+        if is_due { describe_stack(state, stack, reported, now) } else { None }
     })
 }
 
-/// Returns the decision about the new images that are only reported.
+/// Returns the update about new images that are available, but are not installed automatically. It also
+/// deletes the entries of removed services.
 pub(crate) fn report_images(
     state: &State,
     target: &NotifyTarget,
@@ -93,7 +98,8 @@ pub(crate) fn report_images(
     })
 }
 
-/// Describes what has happened in a stack after the time `reported`. Returns `None` while it goes on.
+/// Describes what has happened in a stack after the time `reported`. Returns `None` while its deployment is
+/// in progress.
 fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timestamp) -> Option<TargetUpdate> {
     let (mut lines, mut has_failed) = describe_services(state, stack, reported, now)?;
     if let Some(Deployment { commit, state: result, message, .. }) = find_commit(state, stack, reported) {
@@ -116,7 +122,8 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
     }
     let title =
         format!("{}: stack {}", if has_failed { "Deployment failed" } else { "Deployed" }, stack.name);
-    // Scaling is not a deployment.
+    // Without lines, no service has a new template, as after scaling. The change is then recorded without a
+    // message.
     let message = (!lines.is_empty()).then(|| write_deployment(title, &lines, stack.updated, now));
     Some(TargetUpdate {
         deployed: vec![(ChangeSubject::Stack(stack.name.clone()), Some(stack.updated))],
@@ -125,10 +132,10 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
     })
 }
 
-/// Returns the last deployment that a source has applied to a stack after the time `reported`.
+/// Returns the last deployment that a Git source has applied to a stack after the time `reported`.
 fn find_commit<'a>(state: &'a State, stack: &Stack, reported: Timestamp) -> Option<&'a Deployment> {
-    let followed = state.find_source_of(&stack.name)?.stacks.get(stack.name.as_str())?;
-    followed
+    let source_stack = state.find_source_of(&stack.name)?.stacks.get(stack.name.as_str())?;
+    source_stack
         .deployments
         .iter()
         .rev()
@@ -136,7 +143,8 @@ fn find_commit<'a>(state: &'a State, stack: &Stack, reported: Timestamp) -> Opti
         .map(|found| &**found)
 }
 
-/// Returns a line for each changed service, and whether one has failed; `None` while a change goes on.
+/// Returns a line for each changed service, and whether any service has failed. Returns `None` while any
+/// rollout is in progress.
 fn describe_services(
     state: &State,
     stack: &Stack,
@@ -182,14 +190,21 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
     if service.created <= reported {
         return Outcome::Unchanged;
     }
+    find_outcome_of_creation(state, service, now)
+}
+
+/// Decides whether a new service has started. It has no rollout, so its tasks are examined.
+fn find_outcome_of_creation(state: &State, service: &Service, now: Timestamp) -> Outcome {
     let is_stable = |since| now.duration_since(since) >= STABLE_TIME;
-    let (wanted, ended): (Vec<_>, Vec<_>) =
+    let (current_tasks, former_tasks): (Vec<_>, Vec<_>) =
         state.tasks_of(service.id).partition(|task| task.desired <= DesiredState::Running && !task.lost);
-    let are_running = wanted.iter().all(|task| {
+    let are_running = current_tasks.iter().all(|task| {
         matches!(task.status.state, TaskState::Running | TaskState::Complete) && is_stable(task.status.since)
     });
-    let is_given_up = wanted.is_empty()
-        && ended.iter().any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+    let is_given_up = current_tasks.is_empty()
+        && former_tasks
+            .iter()
+            .any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
     if !is_stable(service.created) {
         Outcome::InProgress
     } else if service.spec.mode.is_job() || (are_running && !is_given_up) {

@@ -1,5 +1,9 @@
-//! Reads the URL of a target. The forms are the URL forms of shoutrrr. No error quotes the URL, because it is
-//! a secret.
+//! Parses the URL of a target (a notification channel), such as `slack://hook:A-B-C@webhook` or
+//! `ntfy://HOST/TOPIC`. The formats are those of the Go library shoutrrr.
+//!
+//! The scheme selects the service. Each `parse_*` function turns the rest of the URL into the address, the
+//! headers and the body fields of that service's HTTP API. No error quotes the URL, because it contains
+//! secrets.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +25,7 @@ use wharf_cluster::{level::Level, model::Message};
 const MAX_URL_BYTES: usize = 4096;
 /// Largest number of chats of one target.
 const MAX_CHATS: usize = 10;
-/// Options of a webhook. Its server gets all others.
+/// Query parameters of a webhook URL that Wharf interprets. Other parameters are forwarded to the server.
 const WEBHOOK_OPTIONS: [&str; 8] =
     ["contenttype", "disabletls", "messagekey", "method", "signingkey", "template", "title", "titlekey"];
 /// Headers that would change where a request goes or where it ends.
@@ -31,7 +35,7 @@ const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "host", "tr
 pub struct Endpoint {
     /// Text before each title, with which people tell their clusters apart.
     prefix: String,
-    /// Way to the target.
+    /// Protocol and settings for sending to the target.
     pub transport: Transport,
 }
 
@@ -78,7 +82,8 @@ impl Endpoint {
         Ok(Endpoint { prefix: clean(&prefix.unwrap_or_default(), 80), transport })
     }
 
-    /// Reads a URL that is called at intervals.
+    /// Parses the URL of a heartbeat target (`--every`), which is requested at intervals and receives no
+    /// messages.
     ///
     /// # Errors
     /// When it is no URL for HTTP.
@@ -116,8 +121,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns the feature level from which every leader can read the URL. Under an older leader, its
-    /// messages would wait.
+    /// Returns the lowest feature level at which controllers can parse this URL. An older leader could not
+    /// deliver its messages.
     #[must_use]
     pub fn find_level(&self) -> Level {
         match &self.transport {
@@ -163,7 +168,8 @@ fn parse_url(text: &str) -> Result<Url> {
     Ok(url)
 }
 
-/// Returns whether a text can be part of a path without changing the rest of it.
+/// Returns whether a text consists of letters, digits, `-` and `_`, and so can be inserted into a URL's path
+/// without escaping.
 fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
@@ -172,16 +178,20 @@ fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
     const FORMS: &str = "write slack://hook:A-B-C@webhook, slack://A/B/C or slack://xoxb:A-B-C@CHANNEL";
     let (user, password) = read_login(url);
     let host = url.host_str().unwrap_or_default();
-    let is_old_form = url.path().len() > 1;
-    let token = match (is_old_form, password.as_str()) {
-        (true, _) => format!("{host}{}", url.path().trim_end_matches('/')),
-        (false, "") => user.clone(),
-        (false, _) => format!("{user}-{password}"),
+    // In `slack://[BOT_NAME@]A/B/C`, the token consists of the host and the path.
+    let is_token_in_path = url.path().len() > 1;
+    let token = if is_token_in_path {
+        format!("{host}{}", url.path().trim_end_matches('/'))
+    } else if password.is_empty() {
+        user.clone()
+    } else {
+        format!("{user}-{password}")
     };
     let parts: Vec<&str> = token.trim_start_matches("hook-").split(['-', '/', ',']).collect();
     ensure!(parts.len() >= 3 && parts.iter().all(|part| is_word(part)), "{FORMS}");
+    // Tokens of Slack's Web API begin with `xox`. Other tokens identify an incoming webhook.
     let mut hook = if token.starts_with("xox") {
-        ensure!(!is_old_form && is_word(host) && host != "webhook", "{FORMS}");
+        ensure!(!is_token_in_path && is_word(host) && host != "webhook", "{FORMS}");
         let mut hook = Hook::new(Format::Slack, Url::parse("https://slack.com/api/chat.postMessage")?);
         hook.add_header("authorization", &format!("Bearer {}", parts.join("-")))?;
         hook.add_field("channel", Some(host));
@@ -193,8 +203,11 @@ fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
             Url::parse(&format!("https://hooks.slack.com/services/{}", parts.join("/")))?,
         )
     };
-    let name = options.take(&["botname", "username"]);
-    hook.add_field("username", name.or((is_old_form && !user.is_empty()).then_some(user)));
+    let mut bot_name = options.take(&["botname", "username"]);
+    if bot_name.is_none() && is_token_in_path && !user.is_empty() {
+        bot_name = Some(user);
+    }
+    hook.add_field("username", bot_name);
     add_icon(&mut hook, &mut options);
     hook.add_field("thread_ts", options.take(&["thread_ts"]));
     options.finish(&["color"])?;
@@ -390,38 +403,48 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     };
     let mut hook = Hook::new(Format::Webhook(webhook), address);
     hook.add_header("content-type", &content_type)?;
-    // The others keep their bytes, because a signature in the URL may cover them.
+    apply_webhook_query(&mut hook, url.query().unwrap_or_default())?;
+    Ok(hook)
+}
+
+/// Handles the query parameters of a webhook URL that are not options of Wharf:
+///
+/// * `@name=value` sets a header;
+/// * `$name=value` sets a field of the JSON body;
+/// * other parameters are forwarded to the server. A leading `_` escapes the name of an option, so `_title=x`
+///   is forwarded as `title=x`.
+fn apply_webhook_query(hook: &mut Hook, query: &str) -> Result<()> {
+    let is_option = |name: &str| WEBHOOK_OPTIONS.contains(&name.to_lowercase().as_str());
+    // Forwarded parameters are not encoded again, because a signature in the URL may cover their exact bytes.
     let mut forwarded = Vec::new();
-    for pair in url.query().unwrap_or_default().split('&') {
+    for pair in query.split('&') {
         let Some((name, value)) = form_urlencoded::parse(pair.as_bytes()).next() else { continue };
-        let is_own = |name: &str| WEBHOOK_OPTIONS.contains(&name.to_lowercase().as_str());
         if let Some(header) = name.strip_prefix('@') {
             let header = normalize_header(header);
             ensure!(!RESERVED_HEADERS.contains(&header.as_str()), "the header {header} cannot be set");
-            // Tokens in base64 contain +.
+            // `value` is not used, because form decoding would turn the + in Base64 tokens into spaces.
             hook.add_header(&header, &decode(pair.split_once('=').unwrap_or_default().1))?;
         } else if let Some(field) = name.strip_prefix('$') {
             hook.add_field(field, Some(json!(value)));
-        } else if !is_own(&name) {
-            forwarded.push(if is_own(name.trim_start_matches('_')) {
-                pair.trim_start_matches('_')
-            } else {
-                pair
-            });
+        } else if !is_option(&name) {
+            let is_escaped_option = is_option(name.trim_start_matches('_'));
+            forwarded.push(if is_escaped_option { pair.trim_start_matches('_') } else { pair });
         }
     }
     hook.url.set_query(Some(forwarded.join("&")).filter(|query| !query.is_empty()).as_deref());
-    Ok(hook)
+    Ok(())
 }
 
 /// Converts `acceptLanguage` to `accept-language`.
 fn normalize_header(name: &str) -> String {
     let mut normal = String::new();
-    let mut follows_small = false;
+    let mut follows_lowercase = false;
     for letter in name.chars() {
-        normal.extend((follows_small && letter.is_ascii_uppercase()).then_some('-'));
+        if follows_lowercase && letter.is_ascii_uppercase() {
+            normal.push('-');
+        }
         normal.push(letter.to_ascii_lowercase());
-        follows_small = letter.is_ascii_lowercase();
+        follows_lowercase = letter.is_ascii_lowercase();
     }
     normal
 }

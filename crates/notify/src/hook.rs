@@ -1,5 +1,8 @@
-//! Requests to services that use HTTP. Each format shows the text of users as it is: it can neither mention
-//! anybody nor disguise a link.
+//! Builds the HTTP requests that deliver a notification to a service such as Slack, Telegram or a generic
+//! webhook. The module `endpoint` creates a [`Hook`] from a target's URL, and `delivery` sends the requests.
+//!
+//! Notifications contain text that users control, such as log lines. So each format escapes the text or
+//! disables markup, and the text can neither mention (ping) anybody nor disguise a link.
 
 use anyhow::{Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -29,6 +32,7 @@ pub struct Hook {
     fields: Map<String, Value>,
 }
 
+/// Service whose API determines the format of the request.
 pub(crate) enum Format {
     Slack,
     Discord,
@@ -42,7 +46,7 @@ pub(crate) enum Format {
     Pushover,
     Mattermost,
     Webhook(Webhook),
-    /// A request without a message.
+    /// Heartbeat: a GET request without a message.
     Call,
 }
 
@@ -58,7 +62,8 @@ pub(crate) struct Webhook {
 pub(crate) enum WebhookBody {
     Text,
     Json {
-        /// True if the server probably shows only the text.
+        /// True if the message field also contains the title, because the server probably shows only that
+        /// field.
         repeats_title: bool,
     },
 }
@@ -96,8 +101,11 @@ impl Hook {
         Ok(())
     }
 
+    /// Sets a field of every request body, unless `value` is `None`.
     pub(crate) fn add_field(&mut self, name: &str, value: Option<impl Into<Value>>) {
-        self.fields.extend(value.map(|value| (name.to_owned(), value.into())));
+        if let Some(value) = value {
+            self.fields.insert(name.to_owned(), value.into());
+        }
     }
 
     /// Returns the requests that deliver a message. `cluster` is the id of the cluster.
@@ -157,6 +165,8 @@ impl Hook {
         Request { method: method.to_owned(), url: self.url.clone(), headers: self.headers.clone(), body }
     }
 
+    /// Adds the fields from the URL to a body, and serializes it: as a form for Pushover, and otherwise as
+    /// JSON.
     fn complete_body(&self, mut body: Value) -> String {
         if let Some(fields) = body.as_object_mut() {
             fields.extend(self.fields.clone());
@@ -167,7 +177,8 @@ impl Hook {
         body.to_string()
     }
 
-    /// The headers and the signature follow Standard Webhooks.
+    /// Returns the request for a generic webhook. Its headers and signature follow the Standard Webhooks
+    /// specification.
     fn create_webhook_request(
         &self,
         webhook: &Webhook,
@@ -213,7 +224,8 @@ fn encode_form(fields: &Map<String, Value>) -> String {
     form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
 }
 
-/// A block of code has no escapes. An invisible space keeps backticks from ending it.
+/// Wraps a text in a Markdown code block. Code blocks have no escapes, so a zero-width space after each
+/// backtick keeps the text from ending the block.
 fn write_code_block(text: &str) -> String {
     let text: String = text.replace('`', "`\u{200b}").chars().take(CODE_BLOCK_CHARS).collect();
     format!("```\n{text}\n```")
@@ -227,7 +239,9 @@ fn escape_markup(text: &str) -> String {
 fn write_for_discord(message: &Message) -> Value {
     let mut title = String::new();
     for letter in message.title.chars() {
-        title.extend("\\*_~`|<>#[]@".contains(letter).then_some('\\'));
+        if "\\*_~`|<>#[]@".contains(letter) {
+            title.push('\\');
+        }
         title.push(letter);
     }
     let colour = match message.kind {
@@ -242,7 +256,7 @@ fn write_for_discord(message: &Message) -> Value {
     })
 }
 
-/// Unlike a `TextBlock`, a `RichTextBlock` has no Markdown.
+/// Returns an Adaptive Card. It uses `RichTextBlock`, because a `TextBlock` would interpret Markdown.
 fn write_for_teams(message: &Message) -> Value {
     let write_line = |text: &str, weight: &str| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text, "weight": weight}]});
     let lines = message.text.lines().filter(|line| !line.is_empty()).map(|line| write_line(line, "Default"));
@@ -257,7 +271,7 @@ fn write_for_teams(message: &Message) -> Value {
     json!({"type": "message", "attachments": [attachment]})
 }
 
-/// Mattermost finds no mentions and no links in code.
+/// Formats title and text as code, in which Mattermost recognises no mentions and no links.
 fn write_for_mattermost(message: &Message) -> Value {
     json!({"text": format!("**`{}`**\n{}", message.title.replace('`', "'"), write_code_block(&message.text))})
 }
@@ -266,7 +280,7 @@ fn write_for_pushover(message: &Message) -> Value {
     let title: String = message.title.chars().take(PUSHOVER_TITLE_CHARS).collect();
     let mut text = message.text.clone();
     if let Some((end, _)) = text.char_indices().nth(PUSHOVER_CHARS - 2) {
-        // A command that is cut could do something else.
+        // The text is cut at the end of a line, because a truncated shell command could do something else.
         text.truncate(text[..end].rfind('\n').unwrap_or(end));
         text.push_str("\n…");
     }

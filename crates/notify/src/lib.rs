@@ -1,13 +1,15 @@
-//! Messages about problems and deployments. Only `smtp` does I/O, and the HTTP client that the caller
-//! provides.
+//! Notifications about problems and deployments. A *target* is a notification channel that a user has added
+//! with a URL, such as a Slack channel or a list of mail addresses. Only `smtp` does I/O; HTTP requests go
+//! through a client that the caller provides.
 //!
-//! * `reporter`: decides which message a target gets, and when; `deployments`: the same for changes of stacks
-//! * `texts`: the words of messages
-//! * `endpoint`: reads the URL of a target, as shoutrrr writes it; `options`: its query
+//! * `reporter`: decides which message a target receives, and when; `deployments`: the same for changes of
+//!   stacks
+//! * `texts`: the wording of messages
+//! * `endpoint`: parses the URL of a target, in the formats of shoutrrr; `options`: its query
 //! * `hook`: requests to services that use HTTP; `response`: the meaning of their responses; `delivery`:
 //!   sends them
 //! * `matrix`: the calls for Matrix, which needs several for one message
-//! * `retries`: the delays after failures
+//! * `retries`: the backoff after failures
 //! * `mail`: settings and format of mails; `smtp`: sends them
 
 mod delivery;
@@ -43,16 +45,16 @@ pub struct Failure {
     pub reason: String,
     /// Time for which the server wants no further attempt.
     pub retry_after: Option<Duration>,
-    /// Prospect of another attempt.
+    /// Whether a retry can succeed.
     pub kind: FailureKind,
 }
 
-/// Prospect of another attempt after a failure, from the best to the worst.
+/// Whether a retry can succeed after a failure, from the most to the least likely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailureKind {
     /// The same attempt may succeed soon.
     Temporary,
-    /// The server may accept another message.
+    /// The server refuses the content of this message, but may accept other messages.
     Content,
     /// The server refuses the login or the recipient, until a person changes something.
     Permanent,

@@ -1,5 +1,5 @@
-//! Settings of a target for mail, and the format of its mails. A mail is plain text in ASCII, which every
-//! server passes on.
+//! Parses the `smtp://` URL of a notification target, and formats its mails. Mails are plain text, encoded as
+//! ASCII, which every server accepts.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,9 +14,9 @@ use wharf_cluster::model::Message;
 const MAX_RECIPIENTS: usize = 50;
 /// Port at which servers expect TLS from the first byte.
 const TLS_PORT: u16 = 465;
-/// Bytes in one encoded word of a header, and characters in a line of the body. Both keep lines below 77
-/// characters.
+/// Largest number of bytes in one encoded word of a header. It keeps lines below 77 characters.
 const WORD_BYTES: usize = 39;
+/// Largest number of characters in a line of the body, before a soft line break.
 const LINE_CHARS: usize = 75;
 
 /// Target for mail.
@@ -152,6 +152,7 @@ fn encode_line(line: &str) -> String {
             encoded.push_str("=\r\n");
             column = 0;
         }
+        // A dot at the start of a line is encoded, because SMTP gives it a special meaning.
         let is_plain = (b' '..=b'~').contains(&byte) && byte != b'=' && (byte != b'.' || column > 0);
         let piece = if is_plain { char::from(byte).to_string() } else { format!("={byte:02X}") };
         column += piece.len();

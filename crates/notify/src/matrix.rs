@@ -1,4 +1,7 @@
-//! Sends messages to rooms of Matrix, with its client-server API. They are not encrypted end to end.
+//! Sends notifications to rooms of Matrix, with its client-server API. They are not encrypted end to end.
+//!
+//! A delivery has up to four steps: log in (unless the URL contains an access token), list the user's rooms
+//! (if the URL names none), join each room that is named by an alias, and send the message to each room.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +31,8 @@ pub struct Matrix {
     rooms: Vec<String>,
 }
 
-/// Answers that are kept between messages. Synapse allows only five logins in a row, and ten joins.
+/// Results of logins and joins, cached between messages. The homeserver Synapse allows only five logins and
+/// ten joins in a row.
 #[derive(Default)]
 pub(crate) struct Session {
     access_token: Option<String>,
@@ -100,7 +104,7 @@ impl Matrix {
     }
 }
 
-/// Calls of one attempt.
+/// Client of the Matrix API for one delivery attempt.
 struct Api<'a, C> {
     matrix: &'a Matrix,
     client: &'a C,
@@ -135,7 +139,8 @@ impl<C: HttpClient> Api<'_, C> {
     async fn call(&mut self, method: &str, path: &[&str], body: Option<&Value>) -> Result<Value, Failure> {
         let request = self.matrix.create_request(method, path, body);
         let mut response = self.send_with_token(request.clone()).await?;
-        // A later login of the same device can end the session.
+        // A later login of the same device can invalidate the cached token, so the call is retried after a
+        // new login.
         if response.status == 401 && self.session.access_token.take().is_some() {
             response = self.send_with_token(request).await?;
         }
@@ -186,7 +191,8 @@ impl<C: HttpClient> Api<'_, C> {
         let body = json!({"msgtype": "m.text", "body": text, "m.mentions": {}});
         let path = ["rooms", id.as_str(), "send", "m.room.message", transaction.as_str()];
         let answer = self.call("PUT", &path, Some(&body)).await;
-        // The user may have been removed from the room, or the alias may name its successor.
+        // The next attempt joins again, because the user may have been removed from the room, or the alias
+        // may now refer to another room.
         if answer.is_err() {
             self.session.room_ids.remove(room);
         }

@@ -1,4 +1,5 @@
-//! Options in the query of a target's URL. Their names ignore case, as in shoutrrr.
+//! Reads the options in the query of a notification target's URL. Names are case-insensitive, as in shoutrrr.
+//! A parser takes each option that it knows, and [`Options::finish`] rejects the rest.
 
 use anyhow::{Result, anyhow, bail, ensure};
 use percent_encoding::percent_decode_str;
@@ -34,7 +35,8 @@ impl Options {
         }
     }
 
-    /// Checks that no option is left but the options that only change the look of shoutrrr's messages.
+    /// Fails if an option was not taken. The options in `ignored` are accepted without effect, because they
+    /// only change the appearance of shoutrrr's messages.
     pub(crate) fn finish(mut self, ignored: &[&str]) -> Result<()> {
         ensure!(
             !self.take_flag(&["skiptlsverify", "disabletlsverification", "insecureskipverify"], false)?,
@@ -45,19 +47,19 @@ impl Options {
             Some(name) if name.len() <= 24 && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_') => {
                 bail!("the option {name} is not supported; remove it")
             }
-            // This may be the rest of a password.
+            // This name is not quoted, because it may be the rest of a password that contains `&`.
             Some(_) => bail!("an option is not supported; within a value, write & as %26"),
         }
     }
 }
 
-/// Returns the address of a path at the server of a URL. It uses TLS unless the option `disabletls` is set.
-/// `form` is the error.
-pub(crate) fn locate_server(url: &Url, options: &mut Options, path: &str, form: &str) -> Result<Url> {
+/// Returns the HTTP URL of `path` on the host of `url`. It uses TLS unless the option `disabletls` is set.
+/// `usage` is the error message for an invalid host.
+pub(crate) fn locate_server(url: &Url, options: &mut Options, path: &str, usage: &str) -> Result<Url> {
     let scheme = if options.take_flag(&["disabletls"], false)? { "http" } else { "https" };
     let server = &url[Position::BeforeHost..Position::AfterPort];
-    ensure!(!server.is_empty(), "{form}");
-    Url::parse(&format!("{scheme}://{server}{path}")).map_err(|_| anyhow!("{form}"))
+    ensure!(!server.is_empty(), "{usage}");
+    Url::parse(&format!("{scheme}://{server}{path}")).map_err(|_| anyhow!("{usage}"))
 }
 
 /// Returns the user and the password of a URL.

@@ -1,5 +1,8 @@
-//! Decides which message a target gets, and when. What the target was told is replicated state. This module
-//! only remembers for how long it has waited, so a new leader sends the same messages a little later.
+//! Decides which notification a target (a channel such as Slack or mail) receives, and when. The leader calls
+//! [`Reporter::decide`] for each target, and applies the returned update to the replicated state.
+//!
+//! The replicated state records what each target was told. A [`Reporter`] keeps only timers in memory, so a
+//! new leader sends the same messages a little later.
 //!
 //! # States of a problem, for one target
 //!
@@ -10,14 +13,14 @@
 //!                +------------ listed again within FLAP_WINDOW: the next flap delay is longer ------+
 //! ```
 //!
-//! The target gets a message at `alerted` and at `resolved`, and only these two states are replicated.
+//! The target receives a message at `alerted` and at `resolved`, and only these two states are replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::{
     deployments,
-    texts::{Alert, MAX_NAME_BYTES, clean, write_alerts, write_resolutions},
+    texts::{Alert, MAX_NAME_BYTES, Resolution, clean, write_alerts, write_resolutions},
 };
 use wharf_cluster::{
     access::{Action, Rights},
@@ -69,11 +72,12 @@ pub struct Situation<'a> {
 /// Timers of one target: debouncing, flap delays and the rate limit.
 #[derive(Debug, Default)]
 pub struct Reporter {
-    /// Times since which problems are to be reported, by their ids.
+    /// Problems in the state `pending` by id, with the time at which they entered it.
     pending: BTreeMap<String, Timestamp>,
-    /// Times since which reported problems are over.
-    ended: BTreeMap<String, Timestamp>,
-    /// Time at which the messages so far would have been sent, with one for each [`MESSAGE_INTERVAL`].
+    /// Problems in the state `clearing` by id, with the time at which they entered it.
+    clearing: BTreeMap<String, Timestamp>,
+    /// State of the rate limit, a leaky bucket: each message moves this time one [`MESSAGE_INTERVAL`] further
+    /// into the future, and messages wait while it is too far ahead.
     busy_until: Timestamp,
     /// Time of the next search for new images.
     next_image_search: Timestamp,
@@ -82,7 +86,8 @@ pub struct Reporter {
 /// Returns the time until which a problem is silenced.
 #[must_use]
 pub fn find_silence(state: &State, problem: &Problem, now: Timestamp) -> Option<Timestamp> {
-    let is_any_of = |wanted: &str, values: &[&str]| wanted.is_empty() || values.contains(&wanted);
+    // An empty filter of a silence matches everything. Silences also match through the cause of a problem.
+    let is_any_of = |filter: &str, values: &[&str]| filter.is_empty() || values.contains(&filter);
     let cause_kind = problem.cause().map_or("", |cause| cause.kind.name());
     let cause_node = match problem.cause().map(ProblemId::subject) {
         Some(Subject::Node(name)) => name,
@@ -125,7 +130,8 @@ fn selects_stack(target: &NotifyTarget, rights: &Rights, stack: &str) -> bool {
     }
 }
 
-/// Leaves out the target's own delivery failure, whose alert could only arrive after the failure is over.
+/// Returns whether a target receives messages about a problem. The target's own delivery failure is excluded,
+/// because that alert could only arrive after the failure is over.
 fn selects_problem(target: &NotifyTarget, rights: &Rights, problem: &Problem) -> bool {
     may_read(rights, problem)
         && selects_stack(target, rights, &problem.stack)
@@ -136,34 +142,45 @@ impl Reporter {
     /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least
     /// once a second.
     pub fn decide(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
-        let Situation { state, rights, now, .. } = situation;
+        let Situation { rights, now, .. } = situation;
         if target.spec.is_heartbeat() || rights.check_anywhere(Action::Deploy).is_err() {
             return None;
         }
-        let selects = |stack: &str| selects_stack(target, rights, stack);
         // Both calls update timers, so they must also run while the rate limit holds messages back.
         let alerts = self.report_alerts(target, situation);
-        let ends = self.report_resolutions(target, situation);
+        let resolutions = self.report_resolutions(target, situation);
         let may_send = self.busy_until.duration_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
-        let report_deployment = || {
-            let update = deployments::decide(state, target, &selects, now);
-            if update.is_some() || now < self.next_image_search {
-                return update;
+        let mut update = None;
+        if may_send {
+            update = alerts.or(resolutions);
+            if update.is_none() && target.spec.reports_deployments {
+                update = self.report_deployments(target, situation);
             }
-            self.next_image_search = now.plus(IMAGE_INTERVAL);
-            deployments::report_images(state, target, &selects, now)
-        };
-        let update = may_send
-            .then(|| {
-                alerts.or(ends).or_else(|| target.spec.reports_deployments.then(report_deployment).flatten())
-            })
-            .flatten();
+        }
         if update.as_ref().is_some_and(|update| update.message.is_some()) {
             self.busy_until = self.busy_until.max(now).plus(MESSAGE_INTERVAL);
         }
         update.or_else(|| forget_problems(target, situation))
     }
 
+    /// Returns the update for a finished deployment, or else for new images if their search is due.
+    fn report_deployments(
+        &mut self,
+        target: &NotifyTarget,
+        situation: Situation<'_>,
+    ) -> Option<TargetUpdate> {
+        let Situation { state, rights, now, .. } = situation;
+        let selects = |stack: &str| selects_stack(target, rights, stack);
+        let update = deployments::decide(state, target, &selects, now);
+        if update.is_some() || now < self.next_image_search {
+            return update;
+        }
+        self.next_image_search = now.plus(IMAGE_INTERVAL);
+        deployments::report_images(state, target, &selects, now)
+    }
+
+    /// Updates the debounce timers, and returns the alert about all pending problems when the debouncing
+    /// ends.
     fn report_alerts(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, problems, now, .. } = situation;
         let mut due = list_unreported(target, situation);
@@ -175,24 +192,12 @@ impl Reporter {
         if now.duration_since(last) < DEBOUNCE && now.duration_since(first) < MAX_DEBOUNCE {
             return None;
         }
+        // Critical problems come first, and problems of the cluster before problems of stacks.
         due.sort_by_key(|problem| (!is_critical(problem), !problem.stack.is_empty()));
         due.truncate(MAX_CHANGES);
         let mut alerts = Vec::new();
         for problem in due {
-            let known = target.reported.get(&problem.id);
-            let record = ReportedProblem {
-                title: clean(&problem.title, MAX_NAME_BYTES),
-                stack: problem.stack.clone(),
-                is_critical: is_critical(problem),
-                since: match known.filter(|known| known.ended.is_none()) {
-                    Some(known) => known.since,
-                    None if problem.since == 0 => now,
-                    None => Timestamp(problem.since),
-                },
-                returns: known
-                    .map_or(0, |known| known.returns.saturating_add(u32::from(known.ended.is_some()))),
-                ended: None,
-            };
+            let record = create_record(problem, target.reported.get(&problem.id), now);
             let caused = problems
                 .iter()
                 .filter(|other| other.cause == problem.id && selects_problem(target, rights, other));
@@ -207,39 +212,70 @@ impl Reporter {
         Some(TargetUpdate { reported, message, ..TargetUpdate::default() })
     }
 
-    /// A silence does not hold back a resolution, because the target has received the alert.
+    /// Updates the timers of clearing problems, and returns their resolution when a flap delay has passed. A
+    /// silence does not hold back a resolution, because the target has received the alert.
     fn report_resolutions(
         &mut self,
         target: &NotifyTarget,
         situation: Situation<'_>,
     ) -> Option<TargetUpdate> {
         let Situation { rights, has_ended, now, .. } = situation;
-        let over = target.reported.iter().filter(|(id, record)| {
-            record.ended.is_none() && selects_stack(target, rights, &record.stack) && has_ended(id)
-        });
-        let mut ends: Vec<(&String, &ReportedProblem, Timestamp)> =
-            over.map(|(id, record)| (id, record, self.ended.get(id).copied().unwrap_or(now))).collect();
-        self.ended = ends.iter().map(|(id, _, at)| (String::clone(id), *at)).collect();
-        let find_wait =
-            |record: &ReportedProblem, at: Timestamp| at.plus(find_flap_delay(record)).duration_since(now);
-        if ends.iter().all(|(_, record, at)| find_wait(record, *at) > Duration::ZERO) {
+        let mut resolutions = Vec::new();
+        for (id, record) in &target.reported {
+            if record.ended.is_none() && selects_stack(target, rights, &record.stack) && has_ended(id) {
+                let ended_at = self.clearing.get(id).copied().unwrap_or(now);
+                resolutions.push(Resolution { id, record, ended_at });
+            }
+        }
+        self.clearing =
+            resolutions.iter().map(|resolution| (resolution.id.to_owned(), resolution.ended_at)).collect();
+        let remaining_delay = |resolution: &Resolution<'_>| {
+            resolution.ended_at.plus(find_flap_delay(resolution.record)).duration_since(now)
+        };
+        if resolutions.iter().all(|resolution| remaining_delay(resolution) > Duration::ZERO) {
             return None;
         }
-        ends.retain(|(_, record, at)| find_wait(record, *at) <= DEBOUNCE);
-        ends.sort_by_key(|(_, record, _)| (!record.is_critical, !record.stack.is_empty()));
-        ends.truncate(MAX_CHANGES);
-        let reported = ends.iter().map(|(id, record, _)| {
-            (String::clone(id), Some(ReportedProblem { ended: Some(now), ..ReportedProblem::clone(record) }))
+        // Resolutions that are nearly due join the same message.
+        resolutions.retain(|resolution| remaining_delay(resolution) <= DEBOUNCE);
+        resolutions.sort_by_key(|Resolution { record, .. }| (!record.is_critical, !record.stack.is_empty()));
+        resolutions.truncate(MAX_CHANGES);
+        let reported = resolutions.iter().map(|resolution| {
+            let record = ReportedProblem { ended: Some(now), ..resolution.record.clone() };
+            (resolution.id.to_owned(), Some(record))
         });
         Some(TargetUpdate {
             reported: reported.collect(),
-            message: write_resolutions(&ends, now),
+            message: write_resolutions(&resolutions, now),
             ..TargetUpdate::default()
         })
     }
 }
 
-/// Returns the problems that a target should know of and does not, or knows only as warnings.
+/// Returns the replicated record for an alert. A `previous` record exists if the problem has returned after
+/// its resolution, or has become critical.
+fn create_record(problem: &Problem, previous: Option<&ReportedProblem>, now: Timestamp) -> ReportedProblem {
+    let since = match previous {
+        Some(previous) if previous.ended.is_none() => previous.since,
+        _ if problem.since == 0 => now,
+        _ => Timestamp(problem.since),
+    };
+    let returns = match previous {
+        None => 0,
+        Some(previous) if previous.ended.is_some() => previous.returns.saturating_add(1),
+        Some(previous) => previous.returns,
+    };
+    ReportedProblem {
+        title: clean(&problem.title, MAX_NAME_BYTES),
+        stack: problem.stack.clone(),
+        is_critical: is_critical(problem),
+        since,
+        returns,
+        ended: None,
+    }
+}
+
+/// Returns the problems that need an alert: they were not reported yet, or were reported as warnings and are
+/// now critical.
 fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&'a Problem> {
     let Situation { state, rights, problems, has_ended, now } = situation;
     let is_selected = |problem: &&Problem| {
@@ -254,18 +290,25 @@ fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&
     let mut due = Vec::new();
     for problem in selected {
         let cause = problem.cause.as_str();
-        // After the end of their cause, consequences get some time to end, too.
-        let is_explained =
+        // The alert about the cause covers its consequences. After the cause has ended, they get some time to
+        // end, too.
+        let is_covered_by_cause =
             !cause.is_empty() && (ids.contains(cause) || find_open(cause).is_some() || has_ended(cause));
-        let is_known =
+        let is_reported =
             find_open(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
-        let needs_capacity = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
-        let is_quiet =
-            is_explained || is_known || !problem.planned.is_empty() || (needs_capacity && capacity == 0);
-        if !is_quiet {
-            capacity -= usize::from(needs_capacity);
-            due.push(problem);
+        let is_planned = !problem.planned.is_empty();
+        if is_covered_by_cause || is_reported || is_planned {
+            continue;
         }
+        // Problems of the cluster itself are reported even when `MAX_REPORTED` is reached.
+        let needs_capacity = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
+        if needs_capacity {
+            if capacity == 0 {
+                continue;
+            }
+            capacity -= 1;
+        }
+        due.push(problem);
     }
     due
 }

@@ -1,5 +1,6 @@
-//! The meaning of HTTP responses. The reason of a failure quotes nothing of a body but known words, because
-//! servers repeat URLs there.
+//! Interprets the HTTP response to a notification: whether it was accepted, whether a retry can succeed, and
+//! when. Failure reasons quote at most an error code from the body, because servers may repeat the secret URL
+//! there.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +16,7 @@ use wharf_cluster::ids::Timestamp;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Shortest interval of calls that healthchecks.io accepts.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(12);
-/// Errors of Slack's API that only a person can end.
+/// Errors of Slack's API that persist until a person changes something.
 const SLACK_REFUSALS: [&str; 8] = [
     "account_inactive",
     "channel_not_found",
@@ -44,10 +45,11 @@ impl Response {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// Checks the status. `refusals` replaces the advice for some statuses.
+    /// Checks the status. `refusals` contains service-specific advice for some statuses, which replaces the
+    /// default advice.
     pub(crate) fn check_status(&self, refusals: &[(u16, &str)], now: Timestamp) -> Result<(), Failure> {
         let status = self.status;
-        let usual = match status {
+        let default_advice = match status {
             200..=299 => return Ok(()),
             300..=399 => "redirects are not followed, so use the URL to which it leads",
             401 | 403 => "check the token or password in the URL",
@@ -55,7 +57,8 @@ impl Response {
             429 => "it gets too many messages",
             _ => "",
         };
-        let advice = refusals.iter().find(|(known, _)| *known == status).map_or(usual, |(_, advice)| *advice);
+        let advice =
+            refusals.iter().find(|(known, _)| *known == status).map_or(default_advice, |(_, advice)| *advice);
         let separator = if advice.is_empty() { "" } else { "; " };
         let kind = match status {
             400 | 413 | 422 => FailureKind::Content,
@@ -68,11 +71,13 @@ impl Response {
     }
 
     fn find_retry_after(&self, now: Timestamp) -> Option<Duration> {
+        // The header contains a number of seconds or a date.
         let parse_header = |text: &str| {
-            let date = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
-            text.parse::<f64>()
-                .ok()
-                .or_else(|| Some(date()?.saturating_sub(Duration::from_millis(now.0)).as_secs_f64()))
+            if let Ok(seconds) = text.parse::<f64>() {
+                return Some(seconds);
+            }
+            let since_epoch = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+            Some(since_epoch.saturating_sub(Duration::from_millis(now.0)).as_secs_f64())
         };
         // Telegram, Discord and Matrix also have it in the body.
         let body = self.parse_json();

@@ -1,4 +1,4 @@
-//! Decides when a target is tried again.
+//! Exponential backoff for the retries of a notification target.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ const MAX_TEMPORARY_DELAY: Duration = Duration::from_secs(30);
 /// Longest delay after refusals. Discord restricts clients that repeat them often.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(3600);
 
-/// Growing delays after the failures of a target. Refusals have their own, because a proxy can answer 404 at
-/// the end of a long outage.
+/// Backoff after the failures of a target. Refusals have a separate backoff, so that a proxy's 404 at the end
+/// of a long outage starts with a short delay.
 pub struct RetryDelays {
     temporary: ExponentialBackoff,
     refusals: ExponentialBackoff,
@@ -33,11 +33,13 @@ impl Default for RetryDelays {
 }
 
 impl RetryDelays {
-    /// Returns the time until the next attempt. `interval` is the interval of calls, or zero.
+    /// Returns the time until the next attempt. For a heartbeat target, `interval` is the time between
+    /// heartbeats, which limits the backoff. It is zero for other targets.
     pub fn choose(&mut self, failure: &Failure, interval: Duration) -> Duration {
         let delay = match failure.kind {
             FailureKind::Temporary => self.temporary.next(),
-            // The note that replaces a refused message was refused, too.
+            // For a message, `Content` means here that the server has also refused the short note that
+            // replaces it.
             FailureKind::Content | FailureKind::Permanent => self.refusals.next(),
         };
         let delay = delay.unwrap_or(MAX_TEMPORARY_DELAY);

@@ -1,4 +1,8 @@
-//! Sends one mail over a connection that the caller has opened and limits in time.
+//! Minimal SMTP client that sends one mail. The caller opens the connection and sets the timeout.
+//!
+//! The commands are `EHLO`, optionally `STARTTLS` and `AUTH`, `MAIL FROM`, `RCPT TO` for each recipient,
+//! `DATA` and `QUIT`. The first digit of a reply means success (2), "continue" (3), a temporary failure (4)
+//! or a permanent failure (5).
 
 use std::sync::Arc;
 
@@ -15,6 +19,11 @@ use wharf_cluster::model::{Message, MessageKind};
 
 /// Largest size of a server's reply in bytes.
 const MAX_REPLY_BYTES: u64 = 16 << 10;
+
+/// Reply code that accepts a login.
+const AUTH_SUCCEEDED: u16 = 235;
+/// Reply code that asks for the next step of a login.
+const AUTH_CONTINUE: u16 = 334;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -41,12 +50,12 @@ pub async fn send_mail(
 ) -> Result<(), Failure> {
     let session = Session(BufReader::new(Box::new(stream)));
     let mut session = session.open(TlsConnector::from(Arc::new(tls)), mail).await?;
-    session.ask(&format!("MAIL FROM:<{}>", mail.from)).await?.check(2, "the sender")?;
+    session.send_command(&format!("MAIL FROM:<{}>", mail.from)).await?.check(2, "the sender")?;
     let mut refusals = Vec::new();
     for (number, address) in (1..).zip(&mail.to) {
-        let reply = session.ask(&format!("RCPT TO:<{address}>")).await?;
+        let reply = session.send_command(&format!("RCPT TO:<{address}>")).await?;
         match reply.check(2, &format!("recipient {number}")) {
-            // A colleague who has left must not keep the mail from the others.
+            // An address that no longer exists must not block the mail for the other recipients.
             Err(failure) if reply.code >= 500 && message.kind != MessageKind::Test => refusals.push(failure),
             result => result?,
         }
@@ -54,8 +63,8 @@ pub async fn send_mail(
     if refusals.len() == mail.to.len() {
         return refusals.pop().map_or(Ok(()), Err);
     }
-    session.ask("DATA").await?.check(3, "the mail")?;
-    let reply = session.ask(&format!("{}.", mail.format(message, cluster))).await?;
+    session.send_command("DATA").await?.check(3, "the mail")?;
+    let reply = session.send_command(&format!("{}.", mail.format(message, cluster))).await?;
     reply
         .check(2, "the mail")
         .map_err(|failure| Failure { kind: failure.kind.min(FailureKind::Content), ..failure })?;
@@ -75,7 +84,7 @@ impl Session {
         let is_offered = extensions.iter().any(|line| line == "STARTTLS");
         match (mail.encryption, is_offered) {
             (Encryption::Required | Encryption::Offered, true) => {
-                self.ask("STARTTLS").await?.check(2, "STARTTLS")?;
+                self.send_command("STARTTLS").await?.check(2, "STARTTLS")?;
                 self = self.encrypt(&tls, mail).await?;
                 extensions = self.greet(mail).await?;
             }
@@ -95,12 +104,13 @@ impl Session {
     /// Returns the server's extensions, in capitals.
     async fn greet(&mut self, mail: &Mail) -> Result<Vec<String>, Failure> {
         let name = mail.client_host.clone().unwrap_or_else(read_machine_name);
-        let reply = self.ask(&format!("EHLO {name}")).await?;
+        let reply = self.send_command(&format!("EHLO {name}")).await?;
         reply.check(2, "the option clienthost")?;
         Ok(reply.lines.iter().skip(1).map(|line| line.to_uppercase()).collect())
     }
 
-    /// Drops what was read ahead, because anybody on the way could have written it.
+    /// Starts TLS. Buffered input is discarded, because an attacker could have injected it before the
+    /// encryption.
     async fn encrypt(self, tls: &TlsConnector, mail: &Mail) -> Result<Session, Failure> {
         let name =
             ServerName::try_from(mail.host.trim_matches(['[', ']']).to_owned()).map_err(Failure::new)?;
@@ -123,17 +133,18 @@ impl Session {
             ));
         };
         for (number, step) in (1..).zip(&steps) {
-            let code = self.ask(step).await?.code;
-            // The text of the reply could repeat the password.
-            if code != if number == steps.len() { 235 } else { 334 } {
+            let code = self.send_command(step).await?.code;
+            let expected_code = if number == steps.len() { AUTH_SUCCEEDED } else { AUTH_CONTINUE };
+            // The error omits the text of the reply, which could repeat the password.
+            if code != expected_code {
                 return Err(describe_refusal(code, &format!("the user or the password ({code})")));
             }
         }
         Ok(())
     }
 
-    async fn ask(&mut self, line: &str) -> Result<Reply, Failure> {
-        self.write(line).await.map_err(|error| describe_break(&error))?;
+    async fn send_command(&mut self, line: &str) -> Result<Reply, Failure> {
+        self.write(line).await.map_err(|error| describe_io_error(&error))?;
         self.read().await
     }
 
@@ -147,16 +158,17 @@ impl Session {
         let mut lines = Vec::new();
         loop {
             let mut bytes = Vec::new();
-            limited.read_until(b'\n', &mut bytes).await.map_err(|error| describe_break(&error))?;
+            limited.read_until(b'\n', &mut bytes).await.map_err(|error| describe_io_error(&error))?;
             let line = String::from_utf8_lossy(&bytes);
-            let Some(code) =
-                line.get(..3).and_then(|code| code.parse().ok()).filter(|_| line.ends_with('\n'))
-            else {
+            let code = line.get(..3).and_then(|code| code.parse().ok());
+            let is_complete = line.ends_with('\n');
+            let (Some(code), true) = (code, is_complete) else {
                 return Err(Failure::new(
                     "the server ends the connection, or is no mail server; check the port",
                 ));
             };
             lines.push(line.get(4..).unwrap_or_default().trim().to_owned());
+            // A hyphen after the code, as in `250-SIZE`, means that more lines follow.
             if bytes.get(3) != Some(&b'-') {
                 return Ok(Reply { code, lines });
             }
@@ -188,6 +200,6 @@ fn read_machine_name() -> String {
     Some(name.trim()).filter(is_usable).unwrap_or("localhost").to_owned()
 }
 
-fn describe_break(error: &std::io::Error) -> Failure {
+fn describe_io_error(error: &std::io::Error) -> Failure {
     Failure::new(format!("the connection to the mail server breaks: {error}"))
 }

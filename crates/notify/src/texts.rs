@@ -1,5 +1,8 @@
-//! Writes the texts of notifications. User input never begins a line of its own, so it cannot pass for a
-//! remedy or another problem.
+//! Writes the titles and texts of notifications: alerts, resolutions, deployments and tests.
+//!
+//! Chat services limit the size of a message, so each part has a limit in bytes, and `join_parts` shortens or
+//! omits the parts that do not fit. Text that users control passes through `clean`, which removes line
+//! breaks. So it never begins a line of its own, and cannot pose as a remedy or as another problem.
 
 use std::time::Duration;
 
@@ -11,13 +14,15 @@ use wharf_proto::v1::Problem;
 
 /// Longest text in bytes. With its title and notes, it is within the limits of all services.
 const MAX_TEXT_BYTES: usize = 3000;
-/// Longest parts of a text, in bytes. Together they fit into it.
+/// Longest title or id of a problem.
 pub(crate) const MAX_NAME_BYTES: usize = 200;
 const MAX_REASON_BYTES: usize = 800;
+/// Longest other line, such as a remedy.
 const MAX_LINE_BYTES: usize = 350;
 const MAX_REMEDIES: usize = 3;
-/// Longest line of a log, and the length of a problem's text up to which such lines are added.
+/// Longest line of a problem's details, such as a log line.
 const MAX_DETAIL_BYTES: usize = 200;
+/// Size of a problem's description up to which details are added.
 const MAX_DETAILED_BYTES: usize = MAX_TEXT_BYTES - 2 * MAX_NAME_BYTES;
 /// Largest number of ids that a webhook gets.
 const MAX_IDS: usize = 20;
@@ -32,6 +37,13 @@ pub(crate) struct Alert<'a> {
     pub(crate) details: &'a [String],
     /// If the problem flaps, the time for which it must be absent before it is reported as resolved.
     pub(crate) flap_delay: Option<Duration>,
+}
+
+/// Reported problem that has ended.
+pub(crate) struct Resolution<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) record: &'a ReportedProblem,
+    pub(crate) ended_at: Timestamp,
 }
 
 /// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
@@ -107,12 +119,14 @@ fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) 
             None => omitted += 1,
         }
     }
-    kept.extend((omitted > 0).then(|| format!("And {omitted} more{advice}")));
+    if omitted > 0 {
+        kept.push(format!("And {omitted} more{advice}"));
+    }
     kept.join(separator)
 }
 
-/// Writes the message about problems that have begun. The worst is the first. `console` is the console's URL,
-/// if it has one.
+/// Writes the message about new problems. The most severe alert must come first. `console` is the URL of the
+/// web console, if there is one.
 pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Timestamp) -> Option<Message> {
     let first = &alerts.first()?.record;
     let (kind, word) = if first.is_critical {
@@ -140,7 +154,8 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
     if !problem.reason.is_empty() {
         lines.push(format!("Reason: {}", clean(&problem.reason, MAX_REASON_BYTES)));
     }
-    // A command that is cut could do something else.
+    // Long remedies are omitted instead of truncated, because a truncated shell command could do something
+    // else.
     let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
     let remedies = remedies.filter(|line| line.len() <= MAX_LINE_BYTES).take(MAX_REMEDIES);
     lines.extend(remedies.map(|line| clean(&line, MAX_LINE_BYTES)));
@@ -152,13 +167,14 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
         clean(&problem.id, MAX_NAME_BYTES),
         format_time(record.since)
     ));
-    lines.extend(flap_delay.map(|flap_delay| {
-        format!(
+    if let Some(flap_delay) = flap_delay {
+        lines.push(format!(
             "It has returned. Its end is reported when it has stayed away for {}.",
-            format_span(flap_delay)
-        )
-    }));
-    // The details come last, because some services cut a text. Of a log, the last lines matter most.
+            format_span(*flap_delay)
+        ));
+    }
+    // The details come last, because some services truncate texts. If not all details fit, the last lines are
+    // kept, which matter most in a log.
     let position = lines.len();
     let mut bytes: usize = lines.iter().map(|line| line.len() + 1).sum();
     for line in details.iter().rev().map(|line| format!("> {}", clean(line, MAX_DETAIL_BYTES))) {
@@ -170,21 +186,18 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
     lines.join("\n")
 }
 
-/// Writes the message about problems that have ended, each with its id and the time of its end.
-pub(crate) fn write_resolutions(
-    ends: &[(&String, &ReportedProblem, Timestamp)],
-    now: Timestamp,
-) -> Option<Message> {
-    let title = write_title("Resolved", &ends.first()?.1.title, ends.len());
-    let parts = ends.iter().map(|(id, record, at)| {
+/// Writes the message about problems that have ended.
+pub(crate) fn write_resolutions(resolutions: &[Resolution<'_>], now: Timestamp) -> Option<Message> {
+    let title = write_title("Resolved", &resolutions.first()?.record.title, resolutions.len());
+    let parts = resolutions.iter().map(|Resolution { id, record, ended_at: at }| {
         let id = clean(id, MAX_NAME_BYTES);
         let span = format_span(at.duration_since(record.since));
         let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
-        let long = if ends.len() == 1 { details } else { format!("{}\n{details}", record.title) };
+        let long = if resolutions.len() == 1 { details } else { format!("{}\n{details}", record.title) };
         Part { text: long, summary: Some(format!("Problem {id} has ended.")) }
     });
     let text = join_parts(parts, "\n\n", ".");
-    let problems = ends.iter().take(MAX_IDS).map(|(id, ..)| String::clone(id)).collect();
+    let problems = resolutions.iter().take(MAX_IDS).map(|resolution| resolution.id.to_owned()).collect();
     Some(Message { problems, ..create_message(MessageKind::Resolved, title, text, now) })
 }
 
@@ -225,8 +238,8 @@ pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
     }
 }
 
-/// Writes what a target gets instead of a message whose content it refuses. That message would block all
-/// later ones.
+/// Writes the short note that replaces a message whose content the target refuses. Otherwise, that message
+/// would block all later messages.
 #[must_use]
 pub fn write_replacement(refused: &Message) -> Message {
     let text = format!(

@@ -10,19 +10,23 @@ use crate::{
     problem::{advise, create_problem, format_span},
 };
 
-/// Longest time from that in the schedule to the result of a backup.
+/// Longest time between the scheduled start of a backup and its result.
 const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 
-/// Returns the time from which the next backup of a volume is overdue: when the one after it is due, too, or
-/// earlier.
+/// Returns the time from which the next scheduled backup of a volume is overdue. Returns `None` if the volume
+/// has no schedule or no data yet.
 #[must_use]
 pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
     let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
-    let schedule = volume.spec.backup.as_ref()?.schedule.as_ref().filter(|_| has_data)?;
+    if !has_data {
+        return None;
+    }
+    let schedule = volume.spec.backup.as_ref()?.schedule.as_ref()?;
     find_deadline(schedule, &volume.backups)
 }
 
-/// Does the same for any backups with this schedule and these results.
+/// Returns the time from which the first unhandled backup of a schedule is overdue: [`MAX_BACKUP_TIME`] after
+/// it is due, or when the following backup is due, whichever is earlier.
 pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupHistory) -> Option<u64> {
     let timetable = Timetable::parse(schedule).ok()?;
     let due = timetable.find_next(history.handled_until)?;
@@ -34,7 +38,7 @@ pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupH
 #[must_use]
 pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Option<Problem> {
     let name = &volume.name;
-    // The remedies need the settings of the stack, and these end with it.
+    // The remedies need the backup settings of the volume's stack, which are removed together with the stack.
     if !volume.backups_declared || volume.removing {
         return None;
     }
@@ -105,7 +109,7 @@ pub enum NodeAbsence {
 pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: u64) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
     let other = other_node.unwrap_or("NODE");
-    let replace = |start: &str| match last_backup {
+    let advise_replacement = |start: &str| match last_backup {
         Some(_) => advise(
             &format!("{start} restore its last backup:"),
             format!("wharf volume restore {name} --backup latest --node {other}"),
@@ -125,9 +129,11 @@ pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>
                 "systemctl status wharf-agent",
             ),
             advise("If the machine is gone:", format!("wharf node rm {node}")),
-            replace("Then"),
+            advise_replacement("Then"),
         ],
-        NodeAbsence::Removed => vec![replace(&format!("Let the machine of {node} join again, or"))],
+        NodeAbsence::Removed => {
+            vec![advise_replacement(&format!("Let the machine of {node} join again, or"))]
+        }
     };
     if absence != NodeAbsence::Drained {
         let age = describe_last_backup(last_backup, now);

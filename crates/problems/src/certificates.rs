@@ -38,6 +38,7 @@ pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> 
     certificate.stacks.iter().map(create).collect()
 }
 
+/// Returns the severity and the title, if the certificate has a problem.
 fn judge_certificate(certificate: &SiteCertificate) -> Option<(Severity, String)> {
     let name = &certificate.name;
     Some(match certificate.state.as_str() {

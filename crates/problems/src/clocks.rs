@@ -1,4 +1,8 @@
-//! Problems of clocks, and of the time in which the cluster had no leader.
+//! Problems of clocks, and of periods in which the cluster had no leader.
+//!
+//! The cluster has its own time, which does not jump back with the system clocks of the controllers. If these
+//! clocks are set back, the cluster's time runs a tenth slower until they have caught up. Times are in
+//! milliseconds.
 
 use std::time::Duration;
 
@@ -13,10 +17,12 @@ use crate::{
 
 /// Largest difference between a node's clock and the clocks of the controllers.
 const MAX_NODE_OFFSET: Duration = Duration::from_secs(60);
-/// Largest difference between the cluster's time and these clocks. It loses that much in an hour.
+/// Largest difference between the cluster's time and the controllers' clocks. The cluster corrects that much
+/// in an hour.
 const MAX_CLUSTER_OFFSET: Duration = Duration::from_secs(6 * 60);
-/// Shortest time without a leader that is reported, and the time for which it is listed afterwards.
+/// Shortest time without a leader that is reported.
 const MIN_OUTAGE: Duration = Duration::from_secs(20);
+/// Time after the election for which such an outage is listed.
 const OUTAGE_RETENTION: Duration = Duration::from_secs(5 * 60);
 
 /// Facts about time that the leader has besides the cluster's own time. The default means that all is well.
@@ -33,15 +39,20 @@ pub struct Timing {
 /// Returns the problems that follow from the timing. `now` is the cluster's time.
 #[must_use]
 pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
-    let of_outage = (timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_RETENTION)).then(|| {
+    let mut problems = Vec::new();
+    if timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_RETENTION) {
         let title = format!("The cluster had no leader for {}", format_span(timing.outage));
         let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
-                      reported. The cluster works again.";
+                  reported. The cluster works again.";
         let remedies = vec![advise("On each controller, read:", "journalctl -u wharf-controller -n 50")];
-        create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies)
-    });
-    let wrong_clocks = timing.clocks.filter(|clocks| clocks.abs_diff(now) > to_millis(MAX_CLUSTER_OFFSET));
-    of_outage.into_iter().chain(wrong_clocks.map(|clocks| describe_cluster_time(clocks, now))).collect()
+        problems.push(create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies));
+    }
+    if let Some(clocks) = timing.clocks
+        && clocks.abs_diff(now) > to_millis(MAX_CLUSTER_OFFSET)
+    {
+        problems.push(describe_cluster_time(clocks, now));
+    }
+    problems
 }
 
 fn describe_cluster_time(clocks: u64, now: u64) -> Problem {

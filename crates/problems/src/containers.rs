@@ -30,7 +30,8 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -
         ContainerPhase::Running if container.restarts > REPEATED_RESTARTS && has_just_ended => {
             (Severity::Critical, "keeps failing", restarts())
         }
-        // People see the result of their own `docker run`, but expect a project to keep running.
+        // A stopped container is a problem only in a Compose project. Users see the result of their own
+        // `docker run`, but expect a project to keep running.
         ContainerPhase::Exited | ContainerPhase::Created => {
             let project = find_project(service)?;
             remedies.push(advise("Start it again:", format!("docker compose -p {project} start")));
@@ -45,15 +46,14 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -
 /// Returns the project of a container that `docker compose up` has created.
 fn find_project(service: &Service) -> Option<&str> {
     let labels = &service.spec.as_ref()?.template.as_ref()?.container.as_ref()?.labels;
-    let is_single_command = labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True");
-    // People copy the name into a shell.
-    let is_name =
-        |name: &&String| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    labels
-        .get("com.docker.compose.project")
-        .filter(|_| !is_single_command)
-        .filter(is_name)
-        .map(String::as_str)
+    // `docker compose run` sets this label.
+    if labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True") {
+        return None;
+    }
+    let project = labels.get("com.docker.compose.project")?;
+    // The name becomes part of a remedy, which people copy into a shell.
+    let is_shell_safe = project.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    is_shell_safe.then_some(project.as_str())
 }
 
 fn describe_failure(task: &Task, container: &ContainerState) -> Option<String> {

@@ -1,4 +1,5 @@
-//! Problems of what the cluster does by itself: deployments from Git, image updates and messages.
+//! Problems of the cluster's automation: deployments from Git repositories (sources), automatic image
+//! updates, and the delivery of notifications to their channels (targets).
 
 use std::time::Duration;
 
@@ -26,18 +27,18 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 #[must_use]
 pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;
-    let of_repository = source.error.as_ref().map(|error| {
+    let repository_problem = source.error.as_ref().map(|error| {
         let remedies = vec![advise("See its address and its key:", format!("wharf source show {name}"))];
         let title = format!("The repository of {name} cannot be read");
         let problem =
             create_problem(Kind::SourceFailing, name, Severity::Warning, title, &error.message, remedies);
         Problem { stack: name.to_owned(), since: error.since.0, ..problem }
     });
-    let of_stacks = source
+    let stack_problems = source
         .stacks
         .iter()
         .filter_map(|(name, stack)| judge_deployment(state, &source.name, name, stack.deployments.last()?));
-    of_repository.into_iter().chain(of_stacks).collect()
+    repository_problem.into_iter().chain(stack_problems).collect()
 }
 
 fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
@@ -70,13 +71,14 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
 fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Option<Remedy> {
     let applied = deployment.applied?;
     let rollouts = state.services_of(stack).filter_map(|service| service.rollout.as_ref());
-    let of_rollback =
+    let log_of_rollback =
         rollouts.filter(|rollout| rollout.started >= applied).find_map(|rollout| match rollout.cause {
             Some(RollbackCause::Task(task, _)) => Some(offer_log(&task.to_string())),
             _ => None,
         });
-    // Only the history remembers a service that the commit had added.
-    of_rollback.or_else(|| {
+    // A service that the commit had added is gone after the rollback, so only the event history knows its
+    // failed task.
+    log_of_rollback.or_else(|| {
         let mut records = state.history().iter().rev().take_while(|record| record.at >= applied);
         let failure = records.find(|record| {
             (&*record.kind, &*record.action) == ("task", TaskState::Failed.name())
@@ -104,17 +106,25 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     let problem =
         create_problem(Kind::ImageUpdateFailing, &name, Severity::Warning, title, &reason, remedies);
     let stack = find_service_owner(&service.name, &service.spec).to_owned();
-    let rollback = service.rollout.as_ref().filter(|_| update.stage == Stage::Failed);
-    let dependencies = Vec::from_iter(rollback.and_then(Rollout::find_failed_service).map(str::to_owned));
+    // The service whose failure caused the rollback is a possible cause of this problem.
+    let mut dependencies = Vec::new();
+    if update.stage == Stage::Failed
+        && let Some(rollout) = &service.rollout
+    {
+        dependencies.extend(rollout.find_failed_service().map(str::to_owned));
+    }
     Some(Problem { stack, service: name, since: update.since.0, dependencies, ..problem })
 }
 
-/// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their
-/// targets.
+/// Returns a problem if an admin's notification target accepts no messages. Targets with an owner belong to
+/// non-admin users, who see failures in the list of their targets.
 #[must_use]
 pub fn find_target_problem(target: &NotifyTarget) -> Option<Problem> {
     let name = &*target.spec.name;
-    let since = target.failing_since.filter(|_| target.spec.owner.is_none())?;
+    if target.spec.owner.is_some() {
+        return None;
+    }
+    let since = target.failing_since?;
     let remedies = vec![advise("After a repair, test it:", format!("wharf notify test {name}"))];
     let title = format!("Messages do not reach {name}");
     Some(Problem {

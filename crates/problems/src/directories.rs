@@ -1,5 +1,9 @@
-//! Problems of paths that should have one place: data on several nodes, and changes of a project that have
-//! not arrived.
+//! Problems of mounted paths whose content has diverged.
+//!
+//! A relative path in a Compose file (a path of the "project") is uploaded into a volume, of which each node
+//! has a copy. It diverges if containers write to the copies on several nodes, or if both a container and a
+//! new upload change the same file. An absolute path diverges if services that should share it run on
+//! different nodes.
 
 use wharf_cluster::feasibility::SplitPath;
 use wharf_proto::{
@@ -18,6 +22,7 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
     let name = &volume.name;
     let path = &volume.spec.as_ref()?.directory.as_ref()?.path;
     let nodes: Vec<&str> = volume.homes.iter().chain(&volume.copies).map(|home| home.node.as_str()).collect();
+    // With fewer than two nodes, there is no problem.
     let other = nodes.get(1)?;
     let usage = match &volume.homes[..] {
         [home] => format!("The tasks use the data on {}.", home.node),
@@ -46,7 +51,9 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
 pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     let name = &volume.name;
     let path = &volume.spec.as_ref()?.directory.as_ref()?.path;
-    volume.conflicts.first()?;
+    if volume.conflicts.is_empty() {
+        return None;
+    }
     let name_file = |inner: &String| wharf_proto::project::join_paths(path, inner);
     let files = Vec::from_iter(volume.conflicts.iter().map(name_file)).join(", ");
     let reason = format!(
@@ -101,7 +108,7 @@ pub fn explain_busy_volume(problem: &mut Problem) {
 }
 
 /// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes`
-/// has their names, each with the name of its node. The first volume stays.
+/// contains pairs of volume and node. The advice is to move all volumes to the node of the first.
 pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
     let Some((_, target)) = homes.first() else { return };
     let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {

@@ -12,15 +12,16 @@ use crate::{
     problem::{advise, create_problem},
 };
 
-/// A disk is full with less than this share of its size, in percent, and less than this number of bytes.
+/// A disk is full if its free space is below both this share of its size, in percent, and [`FULL_BYTES`].
 const FULL_PERCENT: u64 = 2;
 const FULL_BYTES: u64 = 64 << 20;
 /// The same for a disk that is nearly full.
 const LOW_PERCENT: u64 = 10;
 const LOW_BYTES: u64 = 10 << 30;
-/// Its growth counts with less than this share. Otherwise the pull of a large image would be a problem.
+/// The growth of a disk's content is only considered with less free space than this share. Otherwise, the
+/// pull of a large image would be reported as a problem.
 const TREND_PERCENT: u64 = 25;
-/// Number of hours for which its space has to last.
+/// A growing disk is reported if it will be full within this number of hours.
 const TREND_HOURS: u64 = 24;
 
 /// File system of a node, in bytes.
@@ -64,21 +65,24 @@ pub fn find_disk_problem<'a>(
 fn judge_disk(Disk { path, size, available, hourly_growth }: Disk<'_>) -> Option<(Severity, String)> {
     let is_below = |percent: u64| available < size / 100 * percent;
     let free = format!("{path} has {} free of {}", format_bytes(available), format_bytes(size));
-    match available.checked_div(hourly_growth).filter(|hours| *hours < TREND_HOURS) {
-        _ if is_below(FULL_PERCENT) && available < FULL_BYTES => {
-            Some((Severity::Critical, format!("{free}.")))
-        }
-        Some(hours) if is_below(TREND_PERCENT) => Some((
+    if is_below(FULL_PERCENT) && available < FULL_BYTES {
+        return Some((Severity::Critical, format!("{free}.")));
+    }
+    if let Some(hours) = available.checked_div(hourly_growth)
+        && hours < TREND_HOURS
+        && is_below(TREND_PERCENT)
+    {
+        return Some((
             Severity::Warning,
             format!("{free}. At the present rate, it is full within {} h.", hours + 1),
-        )),
-        _ => {
-            (is_below(LOW_PERCENT) && available < LOW_BYTES).then(|| (Severity::Warning, format!("{free}.")))
-        }
+        ));
     }
+    let is_low = is_below(LOW_PERCENT) && available < LOW_BYTES;
+    is_low.then(|| (Severity::Warning, format!("{free}.")))
 }
 
-/// The node has deleted its unused images by itself, unless that is turned off. So the volumes come first.
+/// Returns the remedies for a full disk. Volumes come first, because a node deletes its unused images by
+/// itself unless that is turned off.
 pub(crate) fn list_disk_remedies(node: &str) -> Vec<Remedy> {
     vec![
         advise("Find large volumes, to delete some of their data or to move them:", "wharf volume ls"),

@@ -11,8 +11,8 @@ use crate::{
     problem::{advise, create_problem},
 };
 
-/// Returns the problem of a name that has a route. If no node serves it, the nodes and the route have the
-/// problem.
+/// Returns the problem of the DNS records of a host name that has a route. If no node serves the name, the
+/// result is `None`, because that is reported as a problem of the nodes and the route.
 #[must_use]
 pub fn find_record_problem(host: &ManagedHost, status: &RecordStatus) -> Option<Problem> {
     let name = &host.name;

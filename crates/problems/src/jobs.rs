@@ -1,4 +1,9 @@
-//! Problems of the runs of jobs with a schedule or with parameters.
+//! Problems of the runs of jobs with a schedule or with parameters:
+//!
+//! * the last run has failed;
+//! * a run with parameters was interrupted, and nobody has repeated it;
+//! * with `overlap: replace`, each run is stopped by the next run before it completes;
+//! * with other overlap policies, a run takes so long that it blocks later runs.
 
 use std::time::Duration;
 
@@ -16,8 +21,9 @@ use crate::{
     services::{APPLY, SETTLING_TIME},
 };
 
-/// Number of due times that a run may block, and the longest time for which it may block the first of them.
+/// Number of blocked or replaced runs at which a job is reported.
 const MAX_BLOCKED_RUNS: usize = 3;
+/// Longest time for which a run may block the next run, even if fewer runs were due meanwhile.
 const MAX_BLOCKING_TIME: Duration = Duration::from_secs(6 * 3600);
 /// A run may take this many times as long as the longest one that has completed.
 const DURATION_FACTOR: u64 = 2;
@@ -101,13 +107,17 @@ pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
     Some(create_problem(Kind::JobOverdue, &job.name, Severity::Warning, title, &reason, remedies))
 }
 
-/// Returns the time from which the present run of a job has kept later runs from starting for too long.
+/// Returns the time from which the current run of a scheduled job is overdue. That is when it has both
+/// blocked later runs for too long, and taken much longer than the job's completed runs.
 pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
     let is_replaced = |overlap: &str| Overlap::from_keyword(overlap) == Some(Overlap::Replace);
     let schedule =
         job.schedule().filter(|schedule| !schedule.suspended && !is_replaced(&schedule.overlap))?;
-    // The wait for a dependency is a problem of its own, and no part of the run's duration.
-    let run = find_running(job).filter(|_| job.waiting.is_empty())?;
+    // Waiting for a dependency is a separate problem, and not part of the run's duration.
+    if !job.waiting.is_empty() {
+        return None;
+    }
+    let run = find_running(job)?;
     let first_task =
         tasks.iter().find(|task| task.id == run.task && task.state() == Some(TaskState::Running));
     let started = first_task.map_or(run.started, |task| task.since);
@@ -117,16 +127,15 @@ pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
         ..model::Schedule::default()
     };
     let timetable = Timetable::parse(&schedule).ok()?;
-    let first = timetable.find_next(Timestamp(started))?;
-    let last = std::iter::successors(Some(first), |due| timetable.find_next(*due)).nth(MAX_BLOCKED_RUNS - 1);
-    let blocking = last.unwrap_or(Timestamp(u64::MAX)).min(first.plus(MAX_BLOCKING_TIME));
+    let first_blocked = timetable.find_next(Timestamp(started))?;
+    let mut due_times = std::iter::successors(Some(first_blocked), |due| timetable.find_next(*due));
+    let last_blocked = due_times.nth(MAX_BLOCKED_RUNS - 1).unwrap_or(Timestamp(u64::MAX));
+    let blocking_deadline = last_blocked.min(first_blocked.plus(MAX_BLOCKING_TIME));
+
     let completed = job.runs.iter().filter(|run| run.state() == Some(ExecutionState::Complete));
-    let longest = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
-    Some(
-        blocking.0.max(
-            started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(to_millis(SETTLING_TIME))),
-        ),
-    )
+    let longest_run = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
+    let allowed_duration = longest_run.saturating_mul(DURATION_FACTOR).max(to_millis(SETTLING_TIME));
+    Some(blocking_deadline.0.max(started.saturating_add(allowed_duration)))
 }
 
 pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: u64) -> Option<Problem> {

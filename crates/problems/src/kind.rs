@@ -122,8 +122,8 @@ impl Kind {
         format!("{}:{name}", self.name())
     }
 
-    /// Returns for how long the condition must hold until it is listed. Ordinary work causes it for a shorter
-    /// time.
+    /// Returns how long the condition must last before it is listed as a problem. Ordinary operation causes
+    /// these conditions briefly, as the comments below explain.
     pub(crate) fn delay(self) -> Duration {
         match self {
             Kind::NoNode => Duration::from_secs(3),
@@ -134,10 +134,10 @@ impl Kind {
             Kind::DnsFailing => Duration::from_secs(10),
             // The nodes of a new cluster join one after the other.
             Kind::StandbyBehind => Duration::from_secs(10),
-            // An update needs more room for a while.
+            // A rolling update needs additional capacity for a while.
             Kind::NodeNeeded => Duration::from_secs(10),
-            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal
-            // is not a problem.
+            // This is longer than the leader remembers one connection attempt, so an agent that is stopped
+            // right after its removal is not listed.
             Kind::NodeRemoved => Duration::from_secs(30),
             // A single report can have waited in a queue.
             Kind::NodeClockWrong => Duration::from_secs(20),
@@ -148,7 +148,7 @@ impl Kind {
             Kind::RegistryUnreachable | Kind::RegistryUnreplicated => Duration::from_secs(30),
             // A new leader first makes the backup that was missed.
             Kind::StateBackupFailing => Duration::from_secs(30),
-            // A slow start is listed before, and explains it.
+            // A slow start is listed earlier, so that it appears as the cause.
             Kind::RouteDown => Duration::from_secs(75),
             _ => Duration::ZERO,
         }
@@ -169,7 +169,7 @@ impl Kind {
     }
 }
 
-/// Weight of a problem. The worse one is greater.
+/// Severity of a problem. The worse severity compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// It still works, but needs a person.
@@ -209,9 +209,13 @@ impl<'a> ProblemId<'a> {
     /// Returns the object that has the problem.
     #[must_use]
     pub fn subject(self) -> Subject<'a> {
-        // The id of a failover also names its snapshot, because a volume can have several.
-        let volume = self.name.split_once('/').filter(|_| self.kind == Kind::FailedOver);
-        self.kind.name_subject(volume.map_or(self.name, |(name, _)| name))
+        // The name of a failover is `VOLUME/SNAPSHOT`, because a volume can have several failovers.
+        if self.kind == Kind::FailedOver
+            && let Some((volume, _snapshot)) = self.name.split_once('/')
+        {
+            return self.kind.name_subject(volume);
+        }
+        self.kind.name_subject(self.name)
     }
 }
 

@@ -18,7 +18,7 @@ pub struct PastProblems {
 }
 
 impl PastProblems {
-    /// Takes note of a new list.
+    /// Compares a new list with the open problems, and records those that have ended.
     pub fn observe(&mut self, list: &ProblemList, now: u64) {
         let ended = Vec::from_iter(self.open.keys().filter(|id| list.has_ended(id)).cloned());
         for problem in ended.iter().filter_map(|id| self.open.remove(id)) {
@@ -26,13 +26,14 @@ impl PastProblems {
         }
         self.ended.truncate(MAX_PAST_PROBLEMS);
         for (problem, _) in split_consequences(&list.problems) {
-            // Lines of a log could be read by a later owner of the stack's name.
+            // The details are dropped, because they contain log lines, which a later owner of the stack's
+            // name must not read.
             let kept = Problem { remedies: Vec::new(), details: Vec::new(), ..problem.clone() };
             self.open.insert(problem.id.clone(), kept);
         }
     }
 
-    /// Returns the problems, the one that has ended last first.
+    /// Returns the ended problems, the most recent first.
     #[must_use]
     pub fn list(&self) -> Vec<Problem> {
         Vec::from_iter(self.ended.iter().cloned())

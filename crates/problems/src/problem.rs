@@ -1,4 +1,7 @@
-//! Common parts of problems, and the selection of the problems that somebody reads.
+//! Helpers that create problems and their remedies, and the selection of the problems that a user may read.
+//!
+//! A remedy is a line of advice with a shell command. The `offer_*` functions create remedies for common
+//! commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +66,8 @@ pub(crate) fn advise(text: &str, command: impl Into<String>) -> Remedy {
     Remedy { text: text.to_owned(), command: command.into(), ..Remedy::default() }
 }
 
-/// Offers the log of the task with this id. Its name would mean the task that has replaced it.
+/// Offers the log of a task. It takes the task's id, because its name would refer to the task that has
+/// replaced it.
 pub(crate) fn offer_log(task: &str) -> Remedy {
     let advice = advise("Read its last log:", format!("wharf logs --tail 50 {task}"));
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
@@ -98,7 +102,8 @@ pub(crate) fn format_span(millis: u64) -> String {
     format!("{} {unit}", millis / length)
 }
 
-/// Returns whether a user may see a problem. Every role shows nodes and controllers.
+/// Returns whether a user may see a problem. An empty `stack` marks a problem of the cluster itself, and most
+/// of these are visible with any role.
 #[must_use]
 pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
@@ -129,7 +134,8 @@ pub fn select_problems(problems: &[Problem], rights: &Rights, stack: &str) -> Ve
         readable().filter(|problem| is_wanted(problem)).map(|problem| problem.cause.as_str()).collect();
     let mut selected: Vec<Problem> =
         readable().filter(|problem| is_wanted(problem) || causes.contains(&*problem.id)).cloned().collect();
-    // The id of a cause can name another stack.
+    // The id of a cause that the user may not read is removed, because it can reveal the name of another
+    // stack.
     let ids: BTreeSet<String> = selected.iter().map(|problem| problem.id.clone()).collect();
     for problem in selected.iter_mut().filter(|problem| !ids.contains(&problem.cause)) {
         problem.cause.clear();

@@ -32,8 +32,8 @@ pub fn describe_unreachable_registry(host: &str, error: &str, planned: Option<Wo
     Problem { planned: planned.map(Work::name).unwrap_or_default().to_owned(), ..problem }
 }
 
-/// Returns the problem of a running registry that no standby could replace. Until its first standby, this
-/// concerns only clusters in which `wharf machine add` would start a standby.
+/// Returns a problem if a registry should have an in-sync standby, but has none. A registry that never had a
+/// standby is expected to have one only in clusters where `wharf machine add` would start it.
 #[must_use]
 pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     let roles = state.registry(host)?.roles.as_ref()?;
@@ -54,17 +54,19 @@ pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     };
     let title = format!("The registry {host} has no complete copy");
     let reason = format!("{cause}. If {primary} is lost, images are lost, and builds and pushes fail");
-    let check = roles
-        .is_replicated
-        .then(|| advise("On the machines of its standbys, check:", "journalctl -u wharf-registry"));
-    let add =
-        advise("To start standbys, name the machines of the controllers:", "wharf machine add MACHINE...");
-    let remedies: Vec<_> = check.into_iter().chain([add]).collect();
+    let mut remedies = Vec::new();
+    if roles.is_replicated {
+        remedies.push(advise("On the machines of its standbys, check:", "journalctl -u wharf-registry"));
+    }
+    remedies.push(advise(
+        "To start standbys, name the machines of the controllers:",
+        "wharf machine add MACHINE...",
+    ));
     Some(create_problem(Kind::RegistryUnreplicated, host, Severity::Warning, title, &reason, remedies))
 }
 
-/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. Of all
-/// messages of tasks, only those about the image name its registry.
+/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. This
+/// is recognised by a word `HOST/...` in the task's message, which only messages about the image contain.
 pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
     let Some(Subject::Registry(host)) = find_subject(outage) else { return false };
     outage.kind() == Some(Kind::RegistryUnreachable)

@@ -1,4 +1,8 @@
-//! Problems of routes. They follow from the answers that visitors get.
+//! Problems of HTTP routes: invalid labels, no healthy task, no proxy, and failing requests.
+//!
+//! Failing requests are detected in two ways. A *streak* means that the last few requests have all failed,
+//! which also works for routes with little traffic. The *counts* give the share of failures in a short
+//! ("latest") and a longer window.
 
 use std::time::Duration;
 
@@ -13,12 +17,12 @@ use crate::{
     problem::{advise, create_problem, offer_restart},
 };
 
-/// Smallest number of failed requests that are a problem, and their smallest share of the requests in
-/// percent.
+/// Smallest number of failed requests in a window that is a problem.
 const MIN_FAILURES: u64 = 10;
+/// Smallest share of failed requests in a window that is a problem.
 const MIN_FAILURE_PERCENT: u64 = 10;
-/// Share in percent from which failures are critical, and from which unanswered requests count. Visitors also
-/// leave pages that poll or load slowly.
+/// Share of failures in percent from which a problem is critical. Below it, requests that the visitor has
+/// abandoned ("unanswered") are ignored, because visitors also leave pages that poll or load slowly.
 const MAJORITY_PERCENT: u64 = 50;
 /// Time after its last failure for which a route with occasional errors stays a problem.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -30,7 +34,7 @@ pub struct Traffic<'a> {
     pub counts: &'a RouteRequests,
     /// Latest results. Older agents report none.
     pub outcomes: &'a RouteOutcomes,
-    /// Time since which other tasks or another version serve the route.
+    /// Time at which the tasks or the version behind the route were last replaced.
     pub replaced: u64,
     /// True if its failures are already listed as a problem of their own.
     pub is_listed: bool,
@@ -83,7 +87,8 @@ pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Option<Problem> {
     let Traffic { counts, outcomes, replaced, is_listed } = traffic;
     // Failures of former tasks begin no problem. A listed problem ends only when a request succeeds.
-    if !is_listed && (1..replaced).contains(&outcomes.last_failure) {
+    let failed_before_replacement = outcomes.last_failure > 0 && outcomes.last_failure < replaced;
+    if !is_listed && failed_before_replacement {
         return None;
     }
     let (severity, mut reason) = if outcomes.streak.len() >= FAILURE_STREAK {
@@ -92,11 +97,13 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     } else {
         let has_recovered = counts.latest_requests >= MIN_FAILURES
             || outcomes.last_failure.saturating_add(to_millis(RECOVERY_TIME)) <= now;
-        let is_current = counts.latest_errors > 0
-            || counts.latest_unanswered > 0
-            || !outcomes.streak.is_empty()
-            || (is_listed && !has_recovered);
-        judge_counts(counts).filter(|_| is_current)?
+        let has_recent_failures =
+            counts.latest_errors > 0 || counts.latest_unanswered > 0 || !outcomes.streak.is_empty();
+        let is_current = has_recent_failures || (is_listed && !has_recovered);
+        if !is_current {
+            return None;
+        }
+        judge_counts(counts)?
     };
     let service = &route.service;
     let mut remedies = vec![advise("Read the log of its tasks:", format!("wharf logs --tail 50 {service}"))];
@@ -105,7 +112,8 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     } else if !outcomes.cause.is_empty() {
         reason += &format!(" The proxy says: {}", outcomes.cause);
     }
-    // The text is the kernel's. Once the queue of a hanging program is full, connections time out instead.
+    // "Connection refused" comes from the kernel, and means that nothing listens on the port. A hanging
+    // program causes timeouts instead.
     if outcomes.cause.contains("Connection refused") {
         remedies.push(advise(
             "Compare the port at which it listens with that of the route:",
@@ -128,24 +136,27 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
 }
 
+/// Returns the severity and the reason if many requests have failed, in the short window or else in the long
+/// window.
 fn judge_counts(counts: &RouteRequests) -> Option<(Severity, String)> {
-    let windows = [
-        (counts.latest_requests, counts.latest_errors, counts.latest_unanswered),
-        (counts.requests, counts.errors, counts.unanswered),
-    ];
-    windows.into_iter().find_map(|(requests, errors, unanswered)| {
-        let find_percent = |part: u64| part.saturating_mul(100).checked_div(requests);
-        let failures = errors.saturating_add(unanswered);
-        let (severity, failures) = if find_percent(failures)? >= MAJORITY_PERCENT {
-            (Severity::Critical, failures)
-        } else {
-            (Severity::Warning, errors)
-        };
-        let result =
-            if failures > errors { "no answer, or a status from 500 on" } else { "a status from 500 on" };
-        (failures >= MIN_FAILURES && find_percent(failures)? >= MIN_FAILURE_PERCENT)
-            .then(|| (severity, format!("{failures} of its last {requests} requests got {result}.")))
-    })
+    judge_window(counts.latest_requests, counts.latest_errors, counts.latest_unanswered)
+        .or_else(|| judge_window(counts.requests, counts.errors, counts.unanswered))
+}
+
+fn judge_window(requests: u64, errors: u64, unanswered: u64) -> Option<(Severity, String)> {
+    let find_percent = |part: u64| part.saturating_mul(100).checked_div(requests);
+    let failures = errors.saturating_add(unanswered);
+    let (severity, failures) = if find_percent(failures)? >= MAJORITY_PERCENT {
+        (Severity::Critical, failures)
+    } else {
+        (Severity::Warning, errors)
+    };
+    if failures < MIN_FAILURES || find_percent(failures)? < MIN_FAILURE_PERCENT {
+        return None;
+    }
+    let result =
+        if failures > errors { "no answer, or a status from 500 on" } else { "a status from 500 on" };
+    Some((severity, format!("{failures} of its last {requests} requests got {result}.")))
 }
 
 fn describe(

@@ -1,4 +1,9 @@
 //! Problems of services.
+//!
+//! A service is listed with at most one problem. `find_problem` tries the detectors in their order of
+//! importance, and each `find_*` detector returns `None` if its condition does not hold. Some conditions
+//! begin or end merely because time passes, so [`find_next_deadline`] returns when a service must be examined
+//! again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,18 +28,18 @@ use crate::{
     },
 };
 
-/// Shortest time for which a task has to run until its earlier failures no longer count, and which a start
-/// may take.
+/// Time that a start may take, and shortest time that a task must run before the failures of its predecessors
+/// are forgotten.
 pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
 const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// Time after its duration at which a canary needs a person.
+/// Time after the planned end of a canary at which it is reported as waiting for a decision.
 const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so
-/// events count, too.
+/// Returns the services that may have a problem, so that a client needs to fetch only their tasks. A task in
+/// a crash loop runs now and then, so recent events about ended tasks also make a service a suspect.
 #[must_use]
 pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) -> Vec<&'a Service> {
     let is_recent_end = |event: &&Event| {
@@ -43,12 +48,12 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
                 .iter()
                 .any(|end| event.action == end.name())
     };
-    let ended: BTreeSet<&str> =
+    let services_with_ended_tasks: BTreeSet<&str> =
         events.iter().filter(is_recent_end).map(|event| event.service.as_str()).collect();
     let is_suspect = |service: &&Service| {
         service.running + service.finished.max(service.completed) < service.desired
             || (service.finished > 0 && !format_ports(service).is_empty())
-            || ended.contains(&*service.name)
+            || services_with_ended_tasks.contains(&*service.name)
     };
     services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()
 }
@@ -57,16 +62,19 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
 /// are settled.
 #[must_use]
 pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
-    let problem = match service.stack.as_str() {
-        _ if service.removing => return None,
-        RUN_STACK => tasks.iter().find_map(|task| find_container_problem(service, task, now))?,
-        _ => find_problem(service, tasks, now)?,
+    if service.removing {
+        return None;
+    }
+    let problem = if service.stack == RUN_STACK {
+        tasks.iter().find_map(|task| find_container_problem(service, task, now))?
+    } else {
+        find_problem(service, tasks, now)?
     };
     Some(add_service(service, explain_memory(service, tasks, problem)))
 }
 
-/// Returns a problem if the program of a service with a published port or a route has ended with success, and
-/// stays so.
+/// Returns a problem if a server (a service with a published port or a route) has exited with code 0, and is
+/// not restarted.
 #[must_use]
 pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> Option<Problem> {
     let has_ended = service.finished > 0 && service.running < service.desired;
@@ -77,10 +85,9 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
     // Restarts would only turn a program that ends at once into a crash loop.
-    let change = if task
-        .started
-        .is_some_and(|started| started.saturating_add(to_millis(SETTLING_TIME)) < task.since)
-    {
+    let has_run_for_a_while =
+        task.started.is_some_and(|started| started.saturating_add(to_millis(SETTLING_TIME)) < task.since);
+    let change = if has_run_for_a_while {
         "To restart it by itself, set restart: always in the Compose file, and run:"
     } else {
         "A server has to stay in the foreground. Correct its command, and run:"
@@ -126,14 +133,14 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
 /// tasks.
 #[must_use]
 pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
-    let of_tasks = tasks.iter().flat_map(|task| {
+    let task_deadlines = tasks.iter().flat_map(|task| {
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
         [
             task.since.saturating_add(find_start_time(service)),
             finished.saturating_add(to_millis(SETTLING_TIME)),
         ]
     });
-    let all = of_tasks
+    let all = task_deadlines
         .chain(find_open_rollback(service).map(|(_, until)| until))
         .chain(list_crash_loop_ends(service, tasks))
         .chain(find_run_deadline(service, tasks))
@@ -193,7 +200,8 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let rollout = service.rollout.as_ref().filter(|rollout| {
         matches!(rollout.state(), Some(RolloutState::Paused | RolloutState::RollbackPaused))
     })?;
-    // A service that falls asleep keeps no task.
+    // A service that was scaled to zero while idle has no task left, so the logs of all its tasks are
+    // offered.
     let log =
         find_last_end(service, tasks).map_or_else(|| Some(offer_all_logs(&service.name)), offer_any_log);
     let mut remedies = Vec::from_iter(log);
@@ -229,10 +237,10 @@ fn find_waiting_canary(service: &Service, now: u64) -> Option<Problem> {
 }
 
 fn find_missing_node(service: &Service) -> Option<Problem> {
-    let reason = service
-        .unplaced
-        .get(&service.template)
-        .filter(|_| !service.is_wait() && service.waiting.is_empty())?;
+    if service.is_wait() || !service.waiting.is_empty() {
+        return None;
+    }
+    let reason = service.unplaced.get(&service.template)?;
     let remedies = vec![advise(
         "Add or activate a node, or lower the service's demands. To compare them:",
         "wharf get nodes -o wide",
@@ -240,8 +248,9 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 
-/// Returns the time since which a service waits. A run, or a service that wakes, begins to wait long after
-/// the last change.
+/// Returns the time since which a service waits: its last change, or the creation of its oldest task that
+/// still needs a node. The latter matters for a job's run or a waking service, which begin long after the
+/// last change.
 fn find_wait_start(service: &Service, tasks: &[Task]) -> u64 {
     let last_placed = tasks.iter().filter(|task| !task.node.is_empty()).map(|task| task.created).max();
     let unplaced = tasks.iter().filter(|task| task.node.is_empty() && Some(task.created) >= last_placed);
@@ -263,8 +272,8 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: u64) -> Option<Problem
     })
 }
 
-/// Finds a task without restarts that was stopped or lost. A restart of its service would repeat the
-/// completed slots too.
+/// Finds a task that was stopped or lost, and that its restart policy does not restart. The remedy restarts
+/// only this task, because restarting the service would also repeat its completed slots.
 fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let task = tasks.iter().find(|task| service.given_up.contains(&task.id) && !has_ended_by_itself(task))?;
     let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
@@ -281,6 +290,7 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     Some(Problem { since: task.since, ..problem })
 }
 
+/// Finds a service that is in a crash loop, or that has used up its restarts.
 fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let has_given_up = !service.given_up.is_empty() && !service.has_runs();
     if !has_given_up && list_crash_loop_ends(service, tasks).into_iter().all(|end| end < now) {
@@ -334,8 +344,8 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
     Some(Problem { since: task.since, ..problem })
 }
 
-/// Returns an automatic rollback that no user has answered, and the time until which it is shown. That time
-/// is the same for all services that have returned together.
+/// Returns an automatic rollback that no user has accepted, and the time until which it is listed. That time
+/// is the same for all services that were rolled back together.
 fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
     Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_RETENTION))))

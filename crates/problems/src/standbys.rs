@@ -1,4 +1,10 @@
-//! Problems of the standbys of volumes.
+//! Problems of volumes with a standby: an asynchronous copy on another node, which takes over when the
+//! volume's node (the writer) is lost.
+//!
+//! * The standby is missing or lags behind, while the writer is up.
+//! * The writer is lost, but the failover waits, for example because it would lose more writes than
+//!   `max_loss` allows.
+//! * A failover has happened recently, and may have lost writes.
 
 use std::time::Duration;
 
@@ -25,13 +31,14 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Pr
         volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME).0);
     let home = volume.nodes.keys().next().map(|id| state.node(*id));
     let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
-    let present = if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
-    let problems = recent.map(|failover| describe_failover(state, volume, failover)).chain(present);
+    let current_problem =
+        if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
+    let problems = recent.map(|failover| describe_failover(state, volume, failover)).chain(current_problem);
     let stack = volume.stack.as_deref().unwrap_or_default();
     problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
 }
 
-/// Formats the time of lost writes, which must not look shorter than it is.
+/// Formats the time span of lost writes. It is rounded up, so that it never looks shorter than it is.
 fn format_loss(millis: u64) -> String {
     format!("{} s", millis.div_ceil(1000))
 }
@@ -70,7 +77,8 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
     Problem { since: failover.at.0, ..problem }
 }
 
-/// Tells in the problem of a lost node that standbys replace it, so that nobody removes it in a hurry.
+/// Adds a note to the problem of a lost node if its volumes will fail over by themselves, so that nobody
+/// removes the node in a hurry.
 pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
     let is_down = state.node(node).is_some_and(|node| node.status.state == NodeState::Down);
     let can_fail_over =
@@ -108,7 +116,11 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     );
     let (reason, remedies) = match unit.check_switch(state) {
         Ok(standby) => {
-            let loss = unit.record.delay.as_ref().filter(|_| !unit.record.is_forced)?.loss?;
+            // A user has already accepted the loss of a forced failover.
+            if unit.record.is_forced {
+                return None;
+            }
+            let loss = unit.record.delay.as_ref()?.loss?;
             let reason = format!(
                 "{writer} is lost, and the copy on {} is {} older than its last sign of life. max_loss allows {}.",
                 standby.name,
@@ -124,6 +136,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
 }
 
+/// Returns a problem if a volume has no standby, or its standby lags behind.
 fn find_delay(state: &State, volume: &Volume, now: u64) -> Option<Problem> {
     let name = &volume.name;
     let create = |title, reason: &str| {
@@ -141,6 +154,6 @@ fn find_delay(state: &State, volume: &Volume, now: u64) -> Option<Problem> {
         format!("The standby of {name} is behind"),
         &(delay.reason.clone() + &age.unwrap_or_default()),
     );
-    // The loss of that node is the cause, if it is listed.
+    // With `node` set, a problem of the standby's node is recognised as the cause.
     Some(Problem { node: record.order.standby.map(|id| state.node_name(id)).unwrap_or_default(), ..problem })
 }

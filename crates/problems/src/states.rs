@@ -5,7 +5,8 @@ use wharf_proto::v1::{Problem, Rollout, Service};
 
 use crate::{Severity, TypedProblem};
 
-/// Meaning of a state. The one that needs most attention is the smallest.
+/// Category of a state, which determines how it is highlighted. The tone that needs most attention compares
+/// as smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tone {
     /// Something does not work.
@@ -40,7 +41,7 @@ pub fn find_tone(problem: &Problem) -> Tone {
     if problem.severity() == Severity::Critical { Tone::Bad } else { Tone::Warning }
 }
 
-/// Returns the state of a service.
+/// Returns the state of a service. The first matching case applies.
 #[must_use]
 pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
     let worst = problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();

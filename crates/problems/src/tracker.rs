@@ -1,5 +1,14 @@
-//! Joins the problems of all objects to one list. Its cost follows the number of problems, not the number of
-//! the objects.
+//! Combines the problems of all objects into one list.
+//!
+//! The leader examines each part of the cluster when it changes, and passes the findings to
+//! [`ProblemTracker::record`]. [`ProblemTracker::compile`] then adds what depends on other problems and on
+//! time:
+//!
+//! * It links each problem to its root cause.
+//! * It remembers when each problem began.
+//! * It debounces: a problem is listed only after the delay of its kind.
+//!
+//! The cost depends on the number of problems, and not on the number of objects.
 
 use std::{
     cmp::Reverse,
@@ -92,7 +101,8 @@ impl<Part: Ord> ProblemTracker<Part> {
         self.found.keys()
     }
 
-    /// Returns whether the last list had the problem of this kind and object, and not only as a consequence.
+    /// Returns whether the last list contained the problem of this kind and object, and the problem had no
+    /// cause.
     #[must_use]
     pub fn is_listed_alone(&self, kind: Kind, name: &str, now: Timestamp) -> bool {
         let tracked = self.tracked.get(&kind.create_id(name));
@@ -105,14 +115,15 @@ impl<Part: Ord> ProblemTracker<Part> {
         self.next_change.is_some_and(|time| time <= now)
     }
 
-    /// Returns the list. The caller says how complete it is.
+    /// Returns the current list. The caller sets its fields `is_complete` and `has_measurements`.
     pub fn compile(&mut self, now: Timestamp) -> ProblemList {
         let mut by_id = ProblemsById::new();
         for problem in self.found.values().flatten() {
-            // A host name can have a certificate of each issuer.
-            let known = by_id.entry(&problem.id).or_insert(problem);
+            // Ids can repeat, because a host name can have one certificate from each issuer. A critical
+            // problem wins.
+            let kept_problem = by_id.entry(&problem.id).or_insert(problem);
             if problem.severity() == Severity::Critical {
-                *known = problem;
+                *kept_problem = problem;
             }
         }
         self.tracked.retain(|id, _| by_id.contains_key(id.as_str()));
@@ -123,7 +134,7 @@ impl<Part: Ord> ProblemTracker<Part> {
             let root = causes.find_root(found);
             let mut problem = found.clone();
             let tracked = self.tracked.entry(found.id.clone()).or_insert_with(|| Tracked::begin(found, now));
-            tracked.follow_cause(root, now);
+            tracked.update_cause(root, now);
             if let Some(root) = root {
                 explain_failed_pull(&mut problem, root);
             }
@@ -149,7 +160,9 @@ impl<Part: Ord> ProblemTracker<Part> {
             let cause_listed = self.tracked.get(&problem.cause).map(|cause| cause.listed);
             let Some(tracked) = self.tracked.get_mut(&problem.id) else { return false };
             match cause_listed {
+                // The cause is listed, so the consequence skips the rest of its own delay.
                 Some(time) if time <= now => tracked.listed = tracked.listed.min(now),
+                // The cause is not listed yet, so a consequence that was not listed before waits for it.
                 Some(time) if tracked.listed >= now => tracked.listed = tracked.listed.max(time),
                 _ => {}
             }
@@ -169,7 +182,8 @@ impl Tracked {
         }
     }
 
-    fn follow_cause(&mut self, root: Option<&Problem>, now: Timestamp) {
+    /// Records the current root cause. A cause that has ended is kept for [`RECOVERY_TIME`].
+    fn update_cause(&mut self, root: Option<&Problem>, now: Timestamp) {
         if let Some(root) = root {
             self.cause = Some(root.id.clone());
             self.cause_ended = None;
@@ -202,8 +216,8 @@ fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
             Severity::Critical.name().clone_into(&mut first.severity);
         }
         // Only the cause gets a message, so the cause has to name the volumes of a full disk.
-        let of_disk = consequences.iter().filter(|problem| problem.kind() == Some(Kind::DiskFilling));
-        first.details.extend(of_disk.flat_map(|problem| problem.details.iter().cloned()));
+        let disk_problems = consequences.iter().filter(|problem| problem.kind() == Some(Kind::DiskFilling));
+        first.details.extend(disk_problems.flat_map(|problem| problem.details.iter().cloned()));
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
         groups.push([first].into_iter().chain(consequences.into_iter().map(inherit)).collect());
     }

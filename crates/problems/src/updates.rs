@@ -1,4 +1,4 @@
-//! Names the last update of a service as a suspect of its problem.
+//! Suggests a rollback when a service has a problem soon after its last update.
 
 use std::time::Duration;
 
@@ -13,14 +13,16 @@ use crate::problem::{advise, offer_rollback};
 /// Time for which a completed update is a suspect.
 const SUSPECT_TIME: Duration = Duration::from_secs(3600);
 
-/// Adds the way back from a recent update that has completed, because its faults did not show at once.
+/// Adds a remedy that reverts the service's last update, if that has completed within the last hour. The
+/// faults of an update do not always show during its rollout.
 pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: u64) {
     let Some(update) = service.rollout.as_ref().filter(|rollout| {
         rollout.state == RolloutState::Completed && now < rollout.since.plus(SUSPECT_TIME).0
     }) else {
         return;
     };
-    // A restart is an update without another version.
+    // `wharf restart` also causes a rollout, whose template differs only in `restarted`. Reverting that would
+    // not help.
     let previous = service.templates.get(&update.from).map(|template| {
         let mut previous = (*template.spec).clone();
         previous.restarted = service.spec.template.restarted;

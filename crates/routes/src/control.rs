@@ -1,5 +1,6 @@
-//! Messages between an agent and its proxy. A proxy keeps running while its agent is upgraded, so they must
-//! stay compatible.
+//! Messages between an agent and its HTTP proxy, a separate process on the same node. The agent sends routes,
+//! certificates and healthy tasks, and reads the request counters. A proxy keeps running while its agent is
+//! upgraded, so the messages must stay compatible between versions.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
@@ -9,8 +10,8 @@ use crate::table::Table;
 
 /// Upper limits of the buckets for the duration of requests, in seconds. They are the same as in Traefik.
 pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
-/// Times in milliseconds by which the answers of canaries are compared. Each is about 1.4 times the one
-/// before.
+/// Latency thresholds in milliseconds, by which canaries are compared with the old version. Each is about 1.4
+/// times the one before.
 pub const ANSWER_TIMES: [u64; 16] =
     [70, 100, 140, 200, 280, 400, 560, 800, 1_100, 1_600, 2_200, 3_200, 4_500, 6_400, 9_000, 13_000];
 
@@ -24,7 +25,8 @@ pub const CONSOLE_SOCKET: &str = "console.sock";
 pub const WAKE_SOCKET: &str = "wake.sock";
 /// Size at which a proxy begins a new file.
 pub const MAX_LOG_BYTES: u64 = 16 << 20;
-/// Beginning of the field that a line has if the proxy has refused a request or could not pass it on.
+/// Start of the JSON field that a line of the access log has if the proxy has refused a request or could not
+/// forward it.
 pub const PROBLEM_FIELD: &str = ",\"Problem\":";
 
 /// Request to a proxy. It is in effect when the proxy has answered with a [`Reply`].

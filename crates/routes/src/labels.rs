@@ -1,8 +1,10 @@
-//! Reads the routes that the labels of a service declare: the labels of Traefik 2 and 3, and Wharf's short
-//! form.
+//! Reads the HTTP routes that the labels of a service declare: the labels of Traefik 2 and 3, and Wharf's
+//! short form (`wharf.route`). The terms are Traefik's: a *router* selects requests by a rule, *middlewares*
+//! process them, and a *backend* (Traefik's "service") forwards them to tasks.
 //!
-//! A label that could protect a route is never ignored. If it is invalid or not supported, the route serves
-//! nobody.
+//! Parsing fails closed. A label that could protect a route, such as a login, is never ignored: if it is
+//! invalid or not supported, the route serves nobody. A router that cannot be read at all becomes a
+//! *barrier*, which keeps its requests from falling through to a broader, unprotected route.
 
 mod balancer;
 mod entry_points;
@@ -86,8 +88,8 @@ impl fmt::Display for Unusable {
 pub struct Declarations {
     /// Routers.
     pub routers: Vec<Router>,
-    /// Routers that are left out. No broader route may serve the requests that they may be meant for. Their
-    /// receivers have the reason.
+    /// Routers that could not be read. They block the requests that they may be meant for. Their `receiver`
+    /// contains the reason.
     pub barriers: Vec<Router>,
     /// Backends (Traefik's services), by name. Their pools name no tasks yet.
     pub backends: BTreeMap<String, Result<Backend, Unusable>>,
@@ -124,7 +126,8 @@ pub struct Router {
     pub tls: Tls,
     /// Name of its options of TLS, unless it has the default ones.
     pub tls_options: Option<String>,
-    /// Choices of its labels; `None` for the short form, which inherits nothing.
+    /// Settings that its labels make explicitly; it inherits the others from its entry points. `None` for the
+    /// short form, which inherits nothing.
     pub choices: Option<Choices>,
     /// Names and wildcards for certificates besides the hosts in the rule.
     pub domains: Vec<String>,
@@ -209,66 +212,72 @@ pub fn has_route_labels(labels: [&Labels; 2]) -> bool {
 /// `service` is its name within the stack.
 #[must_use]
 pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> Declarations {
-    let mut found = Declarations::default();
+    let mut declarations = Declarations::default();
     let all = || labels.into_iter().flatten();
-    let mut own = Options::new(all().filter(|(name, _)| name.starts_with(ROUTE_LABEL)));
-    if let Some(routes) = own.take(ROUTE_LABEL) {
-        short_form::read_routes(service, routes, &mut found);
+    let mut wharf_labels = Options::new(all().filter(|(name, _)| name.starts_with(ROUTE_LABEL)));
+    if let Some(routes) = wharf_labels.take(ROUTE_LABEL) {
+        short_form::read_routes(service, routes, &mut declarations);
     }
-    found.exposed_port = own
+    declarations.exposed_port = wharf_labels
         .parse(EXPOSED_PORT_LABEL, parse_port)
-        .map_err(|problem| found.problems.push(problem))
+        .map_err(|problem| declarations.problems.push(problem))
         .unwrap_or(None);
-    found.drain = own
+    declarations.drain = wharf_labels
         .parse(DRAIN_LABEL, parse_duration)
-        .map_err(|problem| found.problems.push(problem))
+        .map_err(|problem| declarations.problems.push(problem))
         .unwrap_or(None);
-    found.monitor = own
+    declarations.monitor = wharf_labels
         .parse(MONITOR_LABEL, |text| parse_rule(text, Syntax::Detected))
-        .map_err(|problem| found.problems.push(problem))
+        .map_err(|problem| declarations.problems.push(problem))
         .unwrap_or(None);
-    own.ignore(&[LIMITED_LABEL]);
-    own.report_rest(&mut found.problems);
+    wharf_labels.ignore(&[LIMITED_LABEL]);
+    wharf_labels.report_rest(&mut declarations.problems);
     if reads_traefik {
-        read_traefik_labels(Options::new(all().filter(|(name, _)| is_traefik_label(name))), &mut found);
+        read_traefik_labels(
+            Options::new(all().filter(|(name, _)| is_traefik_label(name))),
+            &mut declarations,
+        );
     }
-    found
+    declarations
 }
 
-fn read_traefik_labels(mut labels: Options<'_>, found: &mut Declarations) {
+fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations) {
     let enabling_label = labels.find_label("traefik.enable");
-    match note_problem(labels.parse("traefik.enable", options::parse_flag), &mut found.problems) {
+    match note_problem(labels.parse("traefik.enable", options::parse_flag), &mut declarations.problems) {
         Ok(Some(false)) => return,
         Ok(_) => {}
         Err(Unusable(reason)) => {
             let routers = labels.take_groups("traefik.http.routers.").into_iter();
             let barriers =
                 routers.filter_map(|(name, options)| router::read_barrier(name, options, reason.clone()));
-            return found.barriers.extend(barriers);
+            declarations.barriers.extend(barriers);
+            return;
         }
     }
     let docker = labels.take("traefik.docker.network");
     let swarm = labels.take("traefik.swarm.network");
-    found.network = swarm.or(docker).map(str::to_owned);
+    declarations.network = swarm.or(docker).map(str::to_owned);
     // Traefik needs these to avoid failed requests during updates.
     labels.ignore(&["traefik.docker.lbswarm", "traefik.swarm.lbswarm"]);
     labels.ignore_flag("traefik.docker.allownonrunning", false);
-    let problems = &mut found.problems;
+    let problems = &mut declarations.problems;
     let backends = labels.take_groups("traefik.http.services.");
     let backend_label = backends.values().next().map(|options| options.any_label);
     for (name, options) in backends {
         let backend = balancer::read_backend(&name, options, problems);
-        found.backends.insert(name, note_problem(backend, problems));
+        declarations.backends.insert(name, note_problem(backend, problems));
     }
     for (name, options) in labels.take_groups("traefik.http.middlewares.") {
         let middleware = middleware::read_middleware(options, problems);
-        found.middlewares.insert(name, note_problem(middleware, problems));
+        declarations.middlewares.insert(name, note_problem(middleware, problems));
     }
     let routers = labels.take_groups("traefik.http.routers.");
-    // Traefik would create a router with its `defaultRule`. For a service that only defines middlewares,
-    // nobody wants that.
-    let exposing_label = backend_label.or(enabling_label.filter(|_| found.middlewares.is_empty()));
-    if let Some(label) = exposing_label.filter(|_| routers.is_empty() && found.routers.is_empty()) {
+    // For a service without a router, Traefik would create one with its `defaultRule`. Wharf does not, and
+    // warns instead, unless the service only defines middlewares.
+    let defines_middlewares = !declarations.middlewares.is_empty();
+    let exposing_label = if defines_middlewares { backend_label } else { backend_label.or(enabling_label) };
+    let has_no_router = routers.is_empty() && declarations.routers.is_empty();
+    if has_no_router && let Some(label) = exposing_label {
         problems.push(LabelProblem::new(
             label,
             "creates no route without a router",
@@ -276,10 +285,12 @@ fn read_traefik_labels(mut labels: Options<'_>, found: &mut Declarations) {
         ));
     }
     for (name, options) in routers {
-        let router = router::read_router(name.clone(), options.clone(), &found.backends, problems);
+        let router = router::read_router(name.clone(), options.clone(), &declarations.backends, problems);
         match note_problem(router, problems) {
-            Ok(router) => found.routers.push(router),
-            Err(Unusable(reason)) => found.barriers.extend(router::read_barrier(name, options, reason)),
+            Ok(router) => declarations.routers.push(router),
+            Err(Unusable(reason)) => {
+                declarations.barriers.extend(router::read_barrier(name, options, reason))
+            }
         }
     }
     for (key, label) in labels.list_rest() {
@@ -316,8 +327,7 @@ fn parse_middleware_reference(text: &str) -> Result<String> {
     Ok(strip_provider(text) + if text.ends_with(FILE_SUFFIX) { FILE_SUFFIX } else { "" })
 }
 
-/// Returns the name in a reference to a middleware, and whether the reference asks for one of Traefik's
-/// files.
+/// Returns the name in a reference to a middleware, and whether the reference ends in `@file`.
 #[must_use]
 pub fn split_reference(reference: &str) -> (&str, bool) {
     reference.strip_suffix(FILE_SUFFIX).map_or((reference, false), |name| (name, true))

@@ -1,4 +1,5 @@
-//! All routes of a cluster, in the form in which proxies get them.
+//! The routing table: all HTTP routes of a cluster with the settings of the proxies. The leader derives it
+//! from the labels of services, and each agent passes it to its node's proxy as JSON.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,15 +42,16 @@ pub struct Table {
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,
-    /// True if the node is drained or shuts down. Its agent sets this, because an older proxy could not read
-    /// a new request.
+    /// True if the node is drained or shuts down. The agent sets this field instead of sending a new kind of
+    /// request, which an older proxy could not parse.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
 }
 
 impl Table {
-    /// Returns the table for the agents of feature level 5, if it differs. They cannot read a table with a
-    /// newer kind of step, and would ask for no certificates of clients.
+    /// Returns a version of the table for agents of feature level 5, or `None` if they can use this table.
+    /// They cannot parse newer kinds of steps, and would not ask for client certificates. Routes that need
+    /// either are marked as broken.
     #[must_use]
     pub fn lower_for_old_agents(&self) -> Option<Table> {
         let is_new = |step: &Step| match step {
@@ -67,7 +69,10 @@ impl Table {
         let needs_upgrade = |route: &Route| {
             route.steps.iter().any(is_new) || (has_checks && route.serves_https && may_check_clients(route))
         };
-        let mut table = self.routes.iter().any(needs_upgrade).then(|| self.clone())?;
+        if !self.routes.iter().any(needs_upgrade) {
+            return None;
+        }
+        let mut table = self.clone();
         for route in table.routes.iter_mut().filter(|route| needs_upgrade(route)) {
             route.steps.clear();
             route.target =
@@ -119,7 +124,7 @@ pub enum AccessLog {
     Off,
 }
 
-/// Way to the tasks of a service.
+/// How a proxy reaches the tasks of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reach {
     /// The tasks' addresses in the network with this VNI. A task outside this network is reached through

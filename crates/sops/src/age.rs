@@ -1,5 +1,14 @@
-//! The part of age (<https://age-encryption.org/v1>) that SOPS needs: X25519 keys, and armoured files of one
-//! chunk.
+//! The part of age (<https://age-encryption.org/v1>) that SOPS needs: X25519 keys, and ASCII-armoured files
+//! of one chunk. SOPS stores its data key as such a file for each recipient. Inside the Base64 armour, a file
+//! is:
+//!
+//! ```text
+//! age-encryption.org/v1
+//! -> X25519 SHARE       a "stanza" for each recipient: an ephemeral public key,
+//! BODY                  and the file key, encrypted with the shared secret
+//! --- MAC               HMAC of the header, with a key derived from the file key
+//! PAYLOAD               16 bytes of salt, then the encrypted content
+//! ```
 
 use std::{collections::BTreeMap, fmt};
 
@@ -69,8 +78,11 @@ impl Identity {
         encode_key("age", PublicKey::from(&self.0).to_bytes())
     }
 
+    /// Decrypts an armoured file. Returns `None` if it is invalid, or not for this key.
     fn decrypt(&self, armoured: &str) -> Option<Vec<u8>> {
-        let armoured = Some(armoured).filter(|text| text.len() <= MAX_ARMOURED_BYTES)?;
+        if armoured.len() > MAX_ARMOURED_BYTES {
+            return None;
+        }
         let encoded = armoured.trim().strip_prefix("-----BEGIN AGE ENCRYPTED FILE-----")?;
         let encoded = encoded.strip_suffix("-----END AGE ENCRYPTED FILE-----")?;
         let file = STANDARD.decode(encoded.split_whitespace().collect::<String>()).ok()?;
@@ -85,12 +97,13 @@ impl Identity {
         let mac_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_key(&file_key, &[], b"header")?);
         hmac::verify(&mac_key, header, &STANDARD_NO_PAD.decode(mac.trim_ascii()).ok()?).ok()?;
         let (salt, chunk) = payload.get(1..)?.split_at_checked(16)?;
-        // The nonce has the number of the chunk, and ends with 1 in the last one.
+        // The nonce is the chunk's number (0), followed by a byte that is 1 for the last chunk.
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 1] = 1;
         open(&derive_key(&file_key, salt, b"payload")?, nonce, chunk.to_vec())
     }
 
+    /// Decrypts the file key in a stanza.
     fn unwrap_key(&self, share: &str, body: &str) -> Option<Vec<u8>> {
         let share = <[u8; 32]>::try_from(STANDARD_NO_PAD.decode(share).ok()?).ok()?;
         let shared = self.0.diffie_hellman(&PublicKey::from(share));

@@ -1,4 +1,9 @@
-//! Recognises encrypted files, decrypts their values, and checks that none was changed.
+//! Recognises files that SOPS has encrypted, decrypts their values, and checks that none was changed.
+//!
+//! SOPS leaves the keys of a YAML, JSON or dotenv file readable, and replaces each value with
+//! `ENC[AES256_GCM,data:…,iv:…,tag:…,type:…]`. Each value is authenticated together with its path of keys, so
+//! it cannot be moved. The metadata under `sops` contains the encrypted data key, and an encrypted SHA-512
+//! hash of all values (the "MAC"), which detects added and removed values.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -79,6 +84,7 @@ impl EncryptedFile {
                 "it is one value of an encrypted file; encrypt its plain content with: sops encrypt",
             ));
         }
+        // An encrypted file is recognised by an encrypted value after a key that ends in `mac`.
         let is_mac =
             |at: usize| text[..at].trim_end_matches([' ', '\t', '"', '\'', ':', '=']).ends_with("mac");
         if !text.match_indices(ENCRYPTED).any(|(at, _)| is_mac(at)) {
@@ -97,7 +103,8 @@ impl EncryptedFile {
             (Format::Yaml, read::parse_yaml(text)?)
         };
         let Some(Parsed { documents, metadata, keys }) = parsed else { return Ok(None) };
-        // The names of dotenv continue with the path of each key.
+        // Only a prefix is compared, because dotenv flattens nested metadata into names such as
+        // `key_groups__list_0…`.
         if keys.is_empty() && metadata.iter().any(|(key, _)| key.text.starts_with("key_groups")) {
             return Err(Error::new(
                 "several key groups are not supported; list all recipients in one group in .sops.yaml, and run: sops updatekeys FILE",
@@ -146,8 +153,8 @@ impl EncryptedFile {
     /// If the file was changed, or has nested values.
     pub fn decrypt_variables(&self, key: &DataKey) -> Result<Vec<Variable>, Error> {
         let mut variables = list_variables(&self.decrypt_documents(key)?)?;
-        // SOPS stores 1.0 as 1, and adds the decimal again in variables. In JSON, it takes integers for
-        // floats, too.
+        // SOPS stores the float 1.0 as 1, and adds the decimal again in variables. This applies only to YAML,
+        // because in JSON it also marks integers as floats.
         for (variable, (_, stored)) in variables.iter_mut().zip(self.documents.iter().flatten()) {
             if self.format == Format::Yaml
                 && matches!(stored, Value::Encrypted(text) if text.ends_with(",type:float]"))
@@ -185,7 +192,8 @@ impl EncryptedFile {
             hashes_plain_values: field("mac_only_encrypted") != "true",
         };
         if !decryptor.hashes_plain_values {
-            // SOPS begins with these bytes, so that the setting cannot be changed.
+            // SOPS starts the hash with these bytes in this mode, so that the setting itself is
+            // authenticated.
             decryptor.hash.update(digest(&SHA256, b"sops").as_ref());
         }
         let mut documents = self.documents.clone();
@@ -250,7 +258,7 @@ impl Decryptor {
         match value {
             Value::Map(map) => self.decrypt_map(map, path)?,
             Value::List(items) => {
-                // A comment in a list has become an item.
+                // SOPS turns a comment in a list into an encrypted item.
                 items.retain(
                     |item| !matches!(item, Value::Encrypted(text) if text.ends_with(",type:comment]")),
                 );

@@ -21,12 +21,13 @@ pub(crate) struct Parsed {
 }
 
 pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
-    // Git may have changed all line breaks. Otherwise, a carriage return belongs to its value.
-    let is_converted = text.split('\n').any(|line| line.starts_with("sops_mac=") && line.ends_with('\r'));
+    // Git may have converted all line endings to CRLF, which shows in the line with the MAC. Otherwise, a
+    // carriage return belongs to its value.
+    let has_crlf_endings = text.split('\n').any(|line| line.starts_with("sops_mac=") && line.ends_with('\r'));
     let mut values = Map::new();
     let mut metadata = Map::new();
     for (index, line) in text.split('\n').enumerate() {
-        let line = line.strip_suffix('\r').filter(|_| is_converted).unwrap_or(line);
+        let line = if has_crlf_endings { line.strip_suffix('\r').unwrap_or(line) } else { line };
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -39,6 +40,7 @@ pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
         let key = Key { text: name.to_owned(), is_quoted: false, line: index + 1 };
         map.push((key, Value::from_text(value.replace("\\n", "\n"))));
     }
+    // Each recipient has the entries `age__list_N__map_recipient` and `age__list_N__map_enc`.
     let fields: BTreeMap<&str, &str> =
         metadata.iter().filter_map(|(key, value)| Some((key.text.as_str(), value.as_text()?))).collect();
     let keys = fields.iter().filter_map(|(name, recipient)| {

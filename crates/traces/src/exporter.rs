@@ -46,15 +46,14 @@ impl Exporter {
     }
 
     fn from_variables(program: &str, read: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>> {
-        let is = |name, value| read(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
+        let has_value = |name, value| read(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
+        if has_value("OTEL_SDK_DISABLED", "true") || has_value("OTEL_TRACES_EXPORTER", "none") {
+            return Ok(None);
+        }
         let url = read("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(|| {
             Some(format!("{}/v1/traces", read("OTEL_EXPORTER_OTLP_ENDPOINT")?.trim_end_matches('/')))
         });
-        let Some(url) =
-            url.filter(|_| !is("OTEL_SDK_DISABLED", "true") && !is("OTEL_TRACES_EXPORTER", "none"))
-        else {
-            return Ok(None);
-        };
+        let Some(url) = url else { return Ok(None) };
         let url = Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.context("OTEL_EXPORTER_OTLP_ENDPOINT: must be a URL such as http://collector:4318")?;
         let read_option = |name| {

@@ -17,14 +17,15 @@ pub struct SpanContext {
 }
 
 impl SpanContext {
-    /// Parses the value of [`HEADER`]. Returns `None` for an invalid one, after which a new trace begins.
+    /// Parses the value of [`HEADER`]: `VERSION-TRACE_ID-SPAN_ID-FLAGS` in hexadecimal digits. Returns `None`
+    /// if it is invalid; the caller then begins a new trace.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.trim().split('-');
         let [version] = decode(parts.next()?)?;
         let trace = decode(parts.next()?)?;
         let span = decode(parts.next()?)?;
         let [flags] = decode(parts.next()?)?;
-        // Later versions may add fields.
+        // Version 0xff is invalid. Version 0 has exactly four fields, and later versions may add more.
         let is_complete = version != 0xff && (version > 0 || parts.next().is_none());
         (is_complete && trace != [0; 16] && span != [0; 8]).then_some(SpanContext {
             trace,

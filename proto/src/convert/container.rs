@@ -259,9 +259,12 @@ pub fn convert_extra_hosts(entries: Vec<v1::HostEntry>) -> Result<Vec<(String, S
 /// When it is not such an address.
 pub fn parse_mac_address(text: &str) -> Result<String, Invalid> {
     let pairs: Vec<&str> = text.split(':').collect();
-    let octet = |pair: &&str| match pair.len() {
-        2 => u8::from_str_radix(pair, 16).ok().filter(|_| !pair.starts_with('+')),
-        _ => None,
+    let octet = |pair: &&str| {
+        // `from_str_radix` would accept a sign.
+        if pair.len() != 2 || pair.starts_with('+') {
+            return None;
+        }
+        u8::from_str_radix(pair, 16).ok()
     };
     let octets: Option<Vec<u8>> = pairs.iter().map(octet).collect();
     match octets.as_deref() {

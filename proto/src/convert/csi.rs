@@ -49,8 +49,9 @@ impl TryFrom<v1::CsiPlugin> for CsiPlugin {
             max_volumes: message.max_volumes,
         };
         // A faulty driver must not make the description of its whole node invalid.
-        if plugin.node_id.len() + measure(&plugin.topology) > MAX_ANSWER_SIZE {
-            (plugin.node_id, plugin.topology) = Default::default();
+        if plugin.node_id.len() + count_bytes(&plugin.topology) > MAX_ANSWER_SIZE {
+            plugin.node_id = String::new();
+            plugin.topology = BTreeMap::new();
             "its description of the node is too large".clone_into(&mut plugin.problem);
         }
         Ok(plugin)
@@ -102,7 +103,7 @@ impl TryFrom<v1::CsiSpec> for CsiSpec {
         if limit_bytes > 0 && limit_bytes < required_bytes {
             return Err(Invalid::new("capacity_range", "limit_bytes is less than required_bytes"));
         }
-        let convert_places = |field, places: Vec<v1::CsiTopology>| {
+        let convert_topologies = |field, places: Vec<v1::CsiTopology>| {
             limits::check_count(field, places.len())?;
             let convert = |place: v1::CsiTopology| {
                 limits::check_texts(field, place.segments.keys())?;
@@ -117,8 +118,8 @@ impl TryFrom<v1::CsiSpec> for CsiSpec {
             mount_flags: message.mount_flags,
             required_bytes,
             limit_bytes,
-            requisite: convert_places("requisite", message.requisite)?,
-            preferred: convert_places("preferred", message.preferred)?,
+            requisite: convert_topologies("requisite", message.requisite)?,
+            preferred: convert_topologies("preferred", message.preferred)?,
             secrets: message.secrets,
             existing_id: message.existing_id,
             snapshot_options: message.snapshot_options,
@@ -157,11 +158,11 @@ impl From<&Topology> for v1::CsiTopology {
 pub fn convert_csi_reply(reply: v1::CsiReply) -> Result<CsiHandle, CallError> {
     let v1::CsiReply { code, error, id, context, topology, bytes, incomplete, fs_type } = reply;
     let topology: Vec<Topology> = topology.into_iter().map(|place| place.segments).collect();
-    // An empty place counts, too, so that their number is limited.
+    // Each topology counts one additional byte, so that the number of empty topologies is limited too.
     let size = id.len()
         + fs_type.len()
-        + measure(&context)
-        + topology.iter().map(|place| 1 + measure(place)).sum::<usize>();
+        + count_bytes(&context)
+        + topology.iter().map(|place| 1 + count_bytes(place)).sum::<usize>();
     let kind = match Code::from_i32(code) {
         Code::Ok if size > MAX_ANSWER_SIZE => {
             let message = "the driver's answer is too large".to_owned();
@@ -180,6 +181,6 @@ pub fn convert_csi_reply(reply: v1::CsiReply) -> Result<CsiHandle, CallError> {
     Err(CallError { kind, message: limits::truncate(error, MAX_MESSAGE_LENGTH) })
 }
 
-fn measure(map: &BTreeMap<String, String>) -> usize {
+fn count_bytes(map: &BTreeMap<String, String>) -> usize {
     map.iter().map(|(key, value)| key.len() + value.len()).sum()
 }

@@ -24,6 +24,7 @@ fn check_device_name(field: &str, name: &str) -> Result<(), Invalid> {
 
 pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<DeviceRequest, Invalid> {
     const FIELD: &str = "devices";
+    // In messages, a share of 0 means a whole device.
     let share = match u16::try_from(message.share) {
         Ok(0) => WHOLE_DEVICE,
         Ok(share @ 1..=WHOLE_DEVICE) => share,
@@ -31,7 +32,8 @@ pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<Devic
     };
     if !message.name.is_empty() {
         check_device_name(FIELD, &message.name)?;
-        // A request for a share tells a name from a kind by this character.
+        // A request for a share stores names and kinds in one field, and tells them apart by the `=` in a
+        // name.
         limits::reject_if(
             share < WHOLE_DEVICE && !message.name.contains('='),
             FIELD,
@@ -49,6 +51,7 @@ pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<Devic
 impl From<&DeviceRequest> for v1::DeviceRequest {
     fn from(request: &DeviceRequest) -> Self {
         let devices = request.devices().to_owned();
+        // A whole device is sent as 0.
         let share = u32::from(request.share() % WHOLE_DEVICE);
         if request.is_named() {
             v1::DeviceRequest { name: devices, share, ..v1::DeviceRequest::default() }

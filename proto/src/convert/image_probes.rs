@@ -1,4 +1,5 @@
-//! Answers about new images, which the leader and agents give alike.
+//! Builds the results of checking a registry for new images. The leader and the agents both make such checks,
+//! and use these functions so that their results are equal.
 
 use crate::v1;
 use std::collections::BTreeMap;

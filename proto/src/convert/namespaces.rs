@@ -1,5 +1,8 @@
-//! Namespaces that a container uses from another service. Messages contain them in the fields of the
-//! namespace modes, as in Compose, so that agents which do not support them reject the container.
+//! Namespaces that a container shares with another service, as in `network_mode: service:db`.
+//!
+//! The model has separate fields for these references. Messages keep them in the mode fields, as Compose
+//! does. So an agent that does not support shared namespaces finds an unknown mode and rejects the container,
+//! instead of starting it with its own namespaces.
 
 use super::Invalid;
 use crate::{limits, v1};

@@ -379,7 +379,7 @@ mod tests {
         let listed = "ref: refs/heads/trunk\tHEAD\n1\tHEAD\n2\trefs/heads/v1\n3\trefs/tags/v1\n4\trefs/tags/v1^{}\n\
                       5\trefs/heads/old/v1\n6\trefs/tags/v2\n7\trefs/tags/v2^{}";
         let find = |wanted: Option<&str>| {
-            let (name, object, commit) = find_reference(listed, wanted)?;
+            let ResolvedReference { name, object, commit } = find_reference(listed, wanted)?;
             Some(format!("{name} {object} {commit}"))
         };
         assert_eq!(find(None).unwrap(), "refs/heads/trunk 1 1");
@@ -389,7 +389,7 @@ mod tests {
         assert_eq!(find(Some("refs/heads/old/v1")).unwrap(), "refs/heads/old/v1 5 5");
         assert_eq!(find(Some("none")), None);
         assert_eq!(
-            find_reference("1\tHEAD", None).unwrap().0,
+            find_reference("1\tHEAD", None).unwrap().name,
             HEAD,
             "a static server does not report the branch"
         );

@@ -1,4 +1,5 @@
-//! Identity tokens: JSON Web Tokens in the compact form of a signature (RFC 7515, RFC 7519).
+//! Parses OpenID Connect ID tokens, which are signed JSON Web Tokens (RFC 7515, RFC 7519), and checks their
+//! claims. The module `key_set` checks their signatures.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,8 +15,8 @@ const CLOCK_ALLOWANCE: f64 = 60.0;
 /// Statements of a provider about a person or a job.
 pub type Claims = serde_json::Map<String, Value>;
 
-/// Algorithm of a signature. Algorithms with a shared secret are missing, because everybody knows the
-/// client's secret.
+/// Algorithm of a signature. Algorithms with a shared secret (HS256) are not supported, because the OAuth
+/// client secret is public, so anybody could forge such a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Algorithm {
     Rs256,
@@ -78,8 +79,9 @@ impl IdToken {
     /// Returns whether the token names this issuer.
     pub fn is_from(&self, issuer: &str) -> bool {
         // Google leaves out the scheme in some tokens.
-        let short = (issuer == "https://accounts.google.com").then_some("accounts.google.com");
-        self.find_text("iss").is_some_and(|named| named == issuer || Some(named) == short)
+        let Some(token_issuer) = self.find_text("iss") else { return false };
+        token_issuer == issuer
+            || (issuer == "https://accounts.google.com" && token_issuer == "accounts.google.com")
     }
 
     /// Returns whether the token was issued to this client.
@@ -125,11 +127,13 @@ impl IdToken {
         if now >= self.claims.get("exp").and_then(Value::as_f64).ok_or(IdTokenError::Missing("exp"))? {
             return Err(IdTokenError::Expired);
         }
-        match self.claims.get("nbf").map(Value::as_f64) {
-            Some(None) => Err(IdTokenError::Missing("nbf")),
-            Some(Some(start)) if start > now + CLOCK_ALLOWANCE => Err(IdTokenError::Early),
-            _ => Ok(()),
+        if let Some(not_before) = self.claims.get("nbf") {
+            let not_before = not_before.as_f64().ok_or(IdTokenError::Missing("nbf"))?;
+            if not_before > now + CLOCK_ALLOWANCE {
+                return Err(IdTokenError::Early);
+            }
         }
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ const MAX_KEYS: usize = 64;
 /// First byte of a point on a curve with both coordinates.
 const UNCOMPRESSED_POINT: u8 = 4;
 
-/// Keys with which a provider signs.
+/// Keys with which a provider signs, each with its optional key ID (`kid`).
 #[derive(Debug, Default)]
 pub struct KeySet(Vec<(Option<String>, PublicKey)>);
 
@@ -41,8 +41,9 @@ impl KeySet {
     pub fn verifies(&self, token: &IdToken) -> bool {
         let message = token.signed.as_bytes();
         let signature = token.signature.as_slice();
-        let mut named = self.0.iter().filter(|(id, _)| token.key_id.is_none() || *id == token.key_id);
-        named.any(|(_, key)| match (key, token.algorithm) {
+        let mut candidate_keys =
+            self.0.iter().filter(|(id, _)| token.key_id.is_none() || *id == token.key_id);
+        candidate_keys.any(|(_, key)| match (key, token.algorithm) {
             (PublicKey::Rsa { modulus, exponent }, Algorithm::Rs256) => {
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
                 key.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature).is_ok()
@@ -56,16 +57,19 @@ impl KeySet {
 }
 
 fn parse_key(key: &Value) -> Option<PublicKey> {
-    let allows = |field: &str, value: &str| key[field].is_null() || key[field] == value;
+    let is_absent_or = |field: &str, value: &str| key[field].is_null() || key[field] == value;
     let decode = |field: &str| URL_SAFE_NO_PAD.decode(key[field].as_str()?.trim_end_matches('=')).ok();
     // Some providers write a leading zero, which `ring` refuses.
     let decode_number =
         |field: &str| Some(decode(field)?.into_iter().skip_while(|byte| *byte == 0).collect());
-    match key["kty"].as_str().filter(|_| allows("use", "sig"))? {
-        "RSA" if allows("alg", "RS256") => {
+    if !is_absent_or("use", "sig") {
+        return None;
+    }
+    match key["kty"].as_str()? {
+        "RSA" if is_absent_or("alg", "RS256") => {
             Some(PublicKey::Rsa { modulus: decode_number("n")?, exponent: decode_number("e")? })
         }
-        "EC" if allows("alg", "ES256") && key["crv"] == "P-256" => {
+        "EC" if is_absent_or("alg", "ES256") && key["crv"] == "P-256" => {
             Some(PublicKey::P256([vec![UNCOMPRESSED_POINT], decode("x")?, decode("y")?].concat()))
         }
         _ => None,

@@ -1,4 +1,5 @@
-//! Requests to a provider. They use TLS, follow no redirects, and have limits of time and size.
+//! HTTP requests to an OpenID Connect provider. They use TLS, follow no redirects, and are limited in time
+//! and size.
 
 use std::time::Duration;
 
@@ -102,7 +103,7 @@ impl ProviderClient {
             authorization: find("authorization_endpoint")?,
             token: find("token_endpoint")?,
             device_authorization: find("device_authorization_endpoint")?,
-            // Logins that do not need it must not fail for it.
+            // An invalid URL is ignored here, because not every login needs this endpoint.
             user_info: find("userinfo_endpoint").unwrap_or_default(),
         })
     }
@@ -115,7 +116,10 @@ impl ProviderClient {
 
     /// Reads a JSON document, with a bearer token if there is one.
     pub async fn get(&self, url: &Url, bearer: Option<&str>) -> Result<Value, ProviderError> {
-        let request = bearer.into_iter().fold(self.http.get(url.clone()), RequestBuilder::bearer_auth);
+        let mut request = self.http.get(url.clone());
+        if let Some(token) = bearer {
+            request = request.bearer_auth(token);
+        }
         match send(request, url).await? {
             Reply { is_success: true, body } => Ok(body),
             Reply { is_success: false, body } => Err(ProviderError(format!(
@@ -126,7 +130,7 @@ impl ProviderClient {
         }
     }
 
-    /// Sends a form. OAuth describes errors in the body, so every status with JSON is a reply.
+    /// Posts a form. OAuth describes errors in the body, so a response with JSON is `Ok` whatever its status.
     pub async fn post(&self, url: &Url, fields: &[(&str, &str)]) -> Result<Reply, ProviderError> {
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         let request =

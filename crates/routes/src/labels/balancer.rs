@@ -14,8 +14,8 @@ pub(super) fn read_backend(
     problems: &mut Vec<LabelProblem>,
 ) -> Result<Backend, LabelProblem> {
     let mut balancer = options.take_prefixed("loadbalancer.");
-    // Other kinds of services, and other servers than the tasks, would get requests that Wharf cannot send
-    // there.
+    // Only `loadbalancer` is supported. Ignoring another kind of service, or `server.url`, would send
+    // requests to the wrong place.
     options.refuse_rest()?;
     let mut server = balancer.take_prefixed("server.");
     let port = server.parse("port", parse_port)?.map_or(Port::Lowest(None), Port::Fixed);
@@ -55,6 +55,7 @@ pub(super) fn parse_scheme(text: &str) -> Result<Scheme> {
     }
 }
 
+/// Reads the cookie for sticky sessions, if they are enabled.
 fn read_sticky(
     backend: &str,
     balancer: &mut Options<'_>,

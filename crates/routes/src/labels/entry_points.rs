@@ -1,4 +1,9 @@
-//! Settings of Traefik's entry points. Routers inherit TLS, a redirect to HTTPS and middlewares from them.
+//! Settings of Traefik's entry points (its listening ports), from which routers inherit TLS, a redirect to
+//! HTTPS, and middlewares.
+//!
+//! Wharf's proxy has exactly two entry points: HTTP and HTTPS. So that a stack behaves as it did behind
+//! Traefik, their settings can be read from the arguments of a Traefik container or from Traefik's files.
+//! [`EntryPoints::complete`] then applies them to each router.
 
 use super::{
     Labels, Receiver, Router, Tls,
@@ -8,7 +13,7 @@ use super::{
 };
 use crate::control::Entrance;
 
-/// Choices that the labels of a router make, and that its entry points complete.
+/// Settings that the labels of a router make explicitly. It inherits the others from its entry points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choices {
     /// True if `entrypoints` names the one for HTTP.
@@ -26,11 +31,12 @@ pub struct Choices {
 pub struct EntryPoints {
     /// The one for HTTP, and the one for HTTPS.
     points: [EntryPoint; 2],
-    /// True if some entry point has `asDefault`, so that only these get the routers that name none.
+    /// True if some entry point has `asDefault`. A router that names no entry point then uses only these,
+    /// instead of all.
     has_defaults: bool,
     /// True if a router that names only the entry point for HTTP gets no redirect.
     keeps_plain_routers: bool,
-    /// True if Traefik has no resolver, so that it asks no authority for certificates.
+    /// True if Traefik has no ACME resolver, and so requests no public certificates.
     lacks_resolver: bool,
     /// True if only the labels of services with `traefik.enable=true` count.
     pub needs_enabling: bool,
@@ -58,29 +64,15 @@ impl EntryPoints {
         EntryPoints { points: [http, https], keeps_plain_routers: true, ..EntryPoints::default() }
     }
 
-    /// Reads the options of a container, if it is Traefik and they set its entry points. As in Traefik,
-    /// arguments hide variables.
+    /// Reads the entry points from the options of a container. Returns `None` if it is not Traefik, or sets
+    /// none. As in Traefik, environment variables are only read if there are no arguments.
     #[must_use]
     pub fn read_container(image: &str, arguments: &[&str], environment: &Labels) -> Option<Self> {
         let repository = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
         if repository != "traefik" {
             return None;
         }
-        let mut settings = Labels::new();
-        let mut arguments = arguments.iter().peekable();
-        while let Some(argument) = arguments.next() {
-            let Some(option) = argument.strip_prefix("--") else { continue };
-            let (name, value) = option.split_once('=').unwrap_or_else(|| {
-                (option, arguments.next_if(|next| !next.starts_with('-')).map_or("true", |value| *value))
-            });
-            // Traefik joins the values of a repeated list.
-            let known = settings.entry(name.to_ascii_lowercase()).or_default();
-            *known = if name.to_ascii_lowercase().ends_with(".middlewares") {
-                format!("{known},{value}")
-            } else {
-                value.to_owned()
-            };
-        }
+        let mut settings = parse_arguments(arguments);
         if settings.is_empty() {
             let variables = environment.iter().filter_map(|(name, value)| {
                 Some((name.strip_prefix("TRAEFIK_")?.replace('_', "."), value.clone()))
@@ -110,8 +102,10 @@ impl EntryPoints {
                 _ => find_entrance(&name),
             };
             let Some(entrance) = entrance else { continue };
-            let point = &mut found.points[usize::from(entrance == Entrance::Https)];
-            (point.exists, point.is_default) = (true, point.is_default || is_default);
+            let [http, https] = &mut found.points;
+            let point = if entrance == Entrance::Https { https } else { http };
+            point.exists = true;
+            point.is_default |= is_default;
             if let Err(problem) = point.read(&mut options) {
                 found.problem = Some(format!("Traefik's option {} {}", problem.label, problem.message));
             }
@@ -125,7 +119,8 @@ impl EntryPoints {
         self.problem.as_deref()
     }
 
-    /// Gives a router what it inherits, and returns the middlewares that come before its own.
+    /// Applies the inherited settings to a router. Returns the inherited middlewares, which run before the
+    /// router's own.
     pub fn complete(&self, router: &mut Router) -> Vec<String> {
         let Some(choices) = router.choices else { return Vec::new() };
         let [http, https] = &self.points;
@@ -142,7 +137,8 @@ impl EntryPoints {
         }
         if choices.tls.is_none() && on_https {
             if https.has_tls || http.redirects {
-                // A route that only left port 80 would leave its paths to a broader one there.
+                // A router of the HTTP entry point stays on port 80, if only to redirect. Otherwise, a
+                // broader route would get its paths there.
                 router.tls = Tls::Public;
                 router.serves_http = on_http;
                 router.redirects = on_http && http.redirects;
@@ -156,13 +152,36 @@ impl EntryPoints {
         if self.lacks_resolver && !choices.has_resolver && router.tls == Tls::Public {
             router.tls = Tls::Internal;
         }
-        let of_http = http.middlewares.iter().filter(|_| router.serves_http && !router.redirects);
-        let of_https = https.middlewares.iter().filter(|_| router.tls != Tls::Off);
-        let mut inherited: Vec<String> = of_http.cloned().collect();
-        let others: Vec<String> = of_https.filter(|name| !inherited.contains(name)).cloned().collect();
-        inherited.extend(others);
+        let mut inherited = Vec::new();
+        if router.serves_http && !router.redirects {
+            inherited.clone_from(&http.middlewares);
+        }
+        if router.tls != Tls::Off {
+            let additional: Vec<String> =
+                https.middlewares.iter().filter(|name| !inherited.contains(name)).cloned().collect();
+            inherited.extend(additional);
+        }
         inherited
     }
+}
+
+/// Parses `--name=value`, `--name value` and `--flag` into settings with lower-case names.
+fn parse_arguments(arguments: &[&str]) -> Labels {
+    let mut settings = Labels::new();
+    let mut arguments = arguments.iter().peekable();
+    while let Some(argument) = arguments.next() {
+        let Some(option) = argument.strip_prefix("--") else { continue };
+        let (name, value) = match option.split_once('=') {
+            Some(name_and_value) => name_and_value,
+            None => (option, arguments.next_if(|next| !next.starts_with('-')).map_or("true", |value| *value)),
+        };
+        let name = name.to_ascii_lowercase();
+        // Traefik joins the values of a repeated list.
+        let is_list = name.ends_with(".middlewares");
+        let setting = settings.entry(name).or_default();
+        *setting = if is_list { format!("{setting},{value}") } else { value.to_owned() };
+    }
+    settings
 }
 
 impl EntryPoint {

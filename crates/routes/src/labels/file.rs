@@ -1,5 +1,6 @@
-//! Reads the settings of Traefik's files. They come in the form of labels without the prefix, such as
-//! `http.middlewares.gzip.compress`, with the content of a file in the place of its path.
+//! Reads the settings from Traefik's configuration files. They arrive flattened into labels without the
+//! prefix `traefik.`, such as `http.middlewares.gzip.compress`. Paths of other files, such as CA
+//! certificates, are already replaced by the contents of these files.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +53,8 @@ impl FileDeclarations {
     /// Returns a problem that would make all routes unusable, if there is one.
     #[must_use]
     pub fn find_general_problem(&self) -> Option<&str> {
-        let of_tls = self.tls_options.get(DEFAULT_OPTIONS).and_then(|options| options.as_ref().err());
-        of_tls.map(|reason| &*reason.0).or_else(|| self.entry_points.as_ref()?.find_problem())
+        let tls_problem = self.tls_options.get(DEFAULT_OPTIONS).and_then(|options| options.as_ref().err());
+        tls_problem.map(|reason| &*reason.0).or_else(|| self.entry_points.as_ref()?.find_problem())
     }
 }
 
@@ -62,12 +63,15 @@ fn read_tls_options(
     problems: &mut Vec<LabelProblem>,
 ) -> Result<TlsOptions, LabelProblem> {
     let lowest = options.parse("minversion", parse_minor_version)?.unwrap_or(2);
-    let only_version = match options.parse("maxversion", |text| match parse_minor_version(text)? {
+    let highest = options.parse("maxversion", |text| match parse_minor_version(text)? {
         highest if highest < lowest.max(2) => Err(anyhow!("it leaves neither TLS 1.2 nor TLS 1.3")),
         highest => Ok(highest),
-    })? {
-        Some(2) => Some(TlsVersion::Tls12),
-        _ => (lowest == 3).then_some(TlsVersion::Tls13),
+    })?;
+    // The proxy supports TLS 1.2 and 1.3, so the limits can at most exclude one of them.
+    let only_version = match (lowest, highest) {
+        (_, Some(2)) => Some(TlsVersion::Tls12),
+        (3, _) => Some(TlsVersion::Tls13),
+        _ => None,
     };
     let mut client_options = options.take_prefixed("clientauth.");
     let client_auth = read_client_auth(&mut client_options)?;
@@ -85,18 +89,30 @@ fn read_tls_options(
 
 fn read_client_auth(options: &mut Options<'_>) -> Result<Option<ClientAuth>, LabelProblem> {
     let authorities = options.parse_list("cafiles", parse_text)?.join("\n");
-    let is_required = options.parse("clientauthtype", |text| match text {
-        "NoClientCert" | "RequestClientCert" => Ok(None),
-        "VerifyClientCertIfGiven" => Ok(Some(false)),
-        "RequireAndVerifyClientCert" => Ok(Some(true)),
+    let policy = options.parse("clientauthtype", |text| match text {
+        "NoClientCert" | "RequestClientCert" => Ok(ClientCertificates::Ignored),
+        "VerifyClientCertIfGiven" => Ok(ClientCertificates::Optional),
+        "RequireAndVerifyClientCert" => Ok(ClientCertificates::Required),
         _ => Err(anyhow!("Wharf's proxy does not have {text:.40?}")),
     })?;
-    match is_required.unwrap_or((!authorities.is_empty()).then_some(true)) {
-        Some(_) if !authorities.contains("-----BEGIN CERTIFICATE-----") => {
-            Err(options.describe_missing("caFiles"))
-        }
-        is_required => Ok(is_required.map(|is_required| ClientAuth { authorities, is_required })),
+    let default_policy =
+        if authorities.is_empty() { ClientCertificates::Ignored } else { ClientCertificates::Required };
+    let policy = policy.unwrap_or(default_policy);
+    if policy == ClientCertificates::Ignored {
+        return Ok(None);
     }
+    if !authorities.contains("-----BEGIN CERTIFICATE-----") {
+        return Err(options.describe_missing("caFiles"));
+    }
+    Ok(Some(ClientAuth { authorities, is_required: policy == ClientCertificates::Required }))
+}
+
+/// Treatment of client certificates (mutual TLS).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientCertificates {
+    Ignored,
+    Optional,
+    Required,
 }
 
 /// Returns 2 for `VersionTLS12`.

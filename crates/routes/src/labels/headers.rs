@@ -1,4 +1,5 @@
-//! Reads the options of the middleware `headers`.
+//! Reads the options of Traefik's middleware `headers`: redirects to HTTPS, HSTS, custom and security
+//! headers, and CORS.
 
 use super::{
     LabelProblem,
@@ -9,7 +10,7 @@ use crate::{
     step::{Cors, Step},
 };
 
-/// Options that set a header of the response to a fixed value.
+/// Boolean options that set a header of the response to a fixed value: option, header, value.
 const FLAGS: [(&str, &str, &str); 3] = [
     ("framedeny", "x-frame-options", "DENY"),
     ("contenttypenosniff", "x-content-type-options", "nosniff"),
@@ -52,15 +53,23 @@ pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, Label
     let request = options.take_prefixed("customrequestheaders.").into_headers()?;
     let mut response = options.take_prefixed("customresponseheaders.").into_headers()?;
     for (option, name, value) in FLAGS {
-        response.extend(options.parse_flag(option)?.then(|| (name.to_owned(), value.to_owned())));
+        if options.parse_flag(option)? {
+            response.push((name.to_owned(), value.to_owned()));
+        }
     }
     for (option, name) in VALUES {
         response.extend(options.parse(option, parse_header_value)?.map(|value| (name.to_owned(), value)));
     }
-    steps.extend((!request.is_empty()).then_some(Step::SetRequestHeaders(request)));
-    steps.extend((!response.is_empty()).then_some(Step::SetResponseHeaders(response)));
+    if !request.is_empty() {
+        steps.push(Step::SetRequestHeaders(request));
+    }
+    if !response.is_empty() {
+        steps.push(Step::SetResponseHeaders(response));
+    }
     let cors = read_cors(options)?;
-    steps.extend((cors != Cors::default()).then(|| Step::Cors(Box::new(cors))));
+    if cors != Cors::default() {
+        steps.push(Step::Cors(Box::new(cors)));
+    }
     Ok(steps)
 }
 
@@ -86,7 +95,7 @@ fn read_cors(options: &mut Options<'_>) -> Result<Cors, LabelProblem> {
         cors.preflight_headers.push(header.clone());
         cors.response_headers.push(header);
     }
-    // Without `Vary`, a cache would give one origin the response for another.
+    // `Vary` is not optional, because without it a cache would give one origin the response for another.
     options.ignore(&["addvaryheader"]);
     Ok(cors)
 }

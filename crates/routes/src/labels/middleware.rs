@@ -1,4 +1,8 @@
-//! Reads the labels `traefik.http.middlewares.NAME.*`.
+//! Reads the labels `traefik.http.middlewares.NAME.KIND.OPTION`, and converts each middleware into the steps
+//! that Wharf's proxy applies to a request.
+//!
+//! Unknown options usually cause only a warning. In middlewares that control access, they make the middleware
+//! unusable, because ignoring them could leave a route unprotected.
 
 use std::num::NonZeroU32;
 
@@ -113,7 +117,9 @@ fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, Labe
         // The proxy never guesses the type of a response.
         "contenttype" => {
             let label = options.any_label;
-            options.warnings.extend(options.is_empty().then(|| describe_ineffective(label)));
+            if options.is_empty() {
+                options.warnings.push(describe_ineffective(label));
+            }
             options.ignore_flag("autodetect", false);
             return Ok(None);
         }
@@ -202,10 +208,13 @@ pub fn parse_users_file(text: &str) -> impl Iterator<Item = Result<(String, Stri
 /// remains.
 fn read_users(options: &mut Options<'_>, has_file: bool) -> Result<Vec<(String, String)>, LabelProblem> {
     let label = options.find_label("users").unwrap_or(options.any_label);
+    // A copy is parsed, so that the labels are still there for the error below.
     let parsed = options.clone().parse_list("users", |text| Ok(parse_user(text)))?;
     if !has_file && !parsed.iter().any(Result::is_ok) {
+        // This fails with the reason why the list is unusable.
         return options.require_list("users", parse_user);
     }
+    // This only marks the labels as read.
     options.parse_list("users", parse_text)?;
     let mut users = Vec::new();
     for user in parsed {
@@ -224,6 +233,7 @@ fn read_users(options: &mut Options<'_>, has_file: bool) -> Result<Vec<(String, 
 /// Parses `name:hash`. Errors do not repeat the text, which may be a password.
 fn parse_user(text: &str) -> Result<(String, String)> {
     let (name, hash) = text.split_once(':').context("a user is not written as name:hash")?;
+    // The formats of htpasswd: `$apr1$SALT$DIGEST` (MD5), `$2y$COST$DIGEST` (bcrypt) and `{SHA}DIGEST`.
     let is_known = match hash.split('$').collect::<Vec<_>>()[..] {
         ["", "apr1" | "1", salt, digest] => salt.len() <= 8 && digest.len() == 22,
         ["", "2a" | "2b" | "2x" | "2y", cost, _]
@@ -243,9 +253,9 @@ fn parse_user(text: &str) -> Result<(String, String)> {
 }
 
 fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProblem> {
-    let (scheme, authority, port, path) = options.require("address", parse_url)?;
-    // The setting `--trusted-proxies` decides whose forwarding headers count. Certificates of tasks are never
-    // checked. The answer is streamed and keeps its `Location`.
+    let AuthServerUrl { scheme, authority, port, path } = options.require("address", parse_url)?;
+    // These options cannot change anything: `--trusted-proxies` decides whose forwarding headers are trusted,
+    // the response is streamed and keeps its `Location`, and certificates of tasks are never verified.
     options.ignore(&["trustforwardheader", "maxresponsebodysize"]);
     for key in ["tls.insecureskipverify", "preservelocationheader"] {
         options.ignore_flag(key, true);
@@ -263,8 +273,17 @@ fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProb
     })
 }
 
-/// Returns the scheme, the authority, the port and the path of a URL.
-fn parse_url(text: &str) -> Result<(Scheme, String, u16, String)> {
+/// Address of the server that `forwardauth` asks.
+struct AuthServerUrl {
+    scheme: Scheme,
+    /// Host with the port as written, in lower case.
+    authority: String,
+    port: u16,
+    /// Path with the query.
+    path: String,
+}
+
+fn parse_url(text: &str) -> Result<AuthServerUrl> {
     let (scheme, rest) = text.split_once("://").context("it is no URL such as http://auth:9091/verify")?;
     let scheme = parse_scheme(scheme)?;
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -277,5 +296,5 @@ fn parse_url(text: &str) -> Result<(Scheme, String, u16, String)> {
     };
     parse_host(host)?;
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    Ok((scheme, authority.to_ascii_lowercase(), port, path))
+    Ok(AuthServerUrl { scheme, authority: authority.to_ascii_lowercase(), port, path })
 }

@@ -1,5 +1,9 @@
-//! Labels of one router, backend or middleware. Parsers remove the labels that they know, and the remaining
-//! labels are reported.
+//! The labels of one router, backend or middleware, and parsers for their values.
+//!
+//! [`Options`] stores labels under *keys*: their lower-case names without the prefix that was already
+//! matched. After `take_groups("traefik.http.routers.")`, the label `traefik.http.routers.shop.rule` has the
+//! key `rule` in the group `shop`. Parsers remove the keys that they know. The remaining labels cause a
+//! warning (`report_rest`), or an error if they may protect a route (`refuse_rest`).
 
 use std::collections::BTreeMap;
 
@@ -7,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail};
 
 use super::{LabelProblem, is_traefik_label};
 
-/// Labels by the rest of their names, in lower case.
+/// Labels that are not read yet, by key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options<'a> {
     /// Full name and value of each label.
@@ -90,6 +94,7 @@ impl<'a> Options<'a> {
         parse: impl Fn(&str) -> Result<T>,
     ) -> Result<Vec<T>, LabelProblem> {
         let mut numbered: Vec<_> = self.take_prefixed(&format!("{key}[")).labels.into_iter().collect();
+        // The keys are in alphabetical order, so a stable sort by length puts `10]` after `9]`.
         numbered.sort_by_key(|(index, _)| index.len());
         let lists = self.labels.remove(key).into_iter().chain(numbered.into_iter().map(|(_, label)| label));
         let mut items = Vec::new();

@@ -1,4 +1,8 @@
 //! Reads the labels `traefik.http.routers.NAME.*`.
+//!
+//! Errors fail closed. If the rule is known but another option is invalid, the router stays, with a broken
+//! receiver. If the router cannot be read at all, [`read_barrier`] estimates which requests it was meant for,
+//! so that these do not fall through to a broader route without its protection.
 
 use std::collections::BTreeMap;
 
@@ -43,22 +47,25 @@ pub(super) fn read_router(
     Ok(router)
 }
 
-/// Reads what is known about the requests of a router that is left out. Returns `None` if it cannot have had
-/// any of ports 80 and 443.
+/// Creates the barrier for a router that could not be read. Returns `None` if the router has no rule, or was
+/// probably meant for another port than 80 and 443.
 pub(super) fn read_barrier(name: String, mut options: Options<'_>, reason: String) -> Option<Router> {
     let syntax = options.parse("rulesyntax", parse_syntax).ok().flatten().unwrap_or(Syntax::Detected);
     let rule_text = options.take("rule")?.to_owned();
     let rule = estimate_rule(&rule_text, syntax);
     let has_middlewares =
         options.find_label("middlewares").or(options.find_label("middlewares[0]")).is_some();
-    // An unknown entry point is mostly another port. But it may be another name for port 80 or 443.
     let may_protect = has_middlewares && rule.find_host_limit().is_some();
-    let entry_points = read_entry_points(&mut options, &mut Vec::new())
-        .ok()
-        .or(may_protect.then(NamedEntryPoints::default))?;
+    let entry_points = match read_entry_points(&mut options, &mut Vec::new()) {
+        Ok(entry_points) => entry_points,
+        // An unknown entry point is usually another port. But it may be another name for port 80 or 443, so a
+        // router that may protect specific hosts blocks both.
+        Err(_) if may_protect => NamedEntryPoints::default(),
+        Err(_) => return None,
+    };
     let mut router = create_router(name, rule, rule_text, Receiver::Broken(reason));
-    // One problem of a router is reported. The options after an invalid option keep their defaults, which
-    // close both ports.
+    // The error is ignored, because the router's first problem is already reported. The options after an
+    // invalid option keep their defaults, with which the barrier blocks both ports.
     let _ = read_options(&mut router, &mut options, entry_points);
     Some(router)
 }
@@ -85,25 +92,36 @@ fn read_options(
     options: &mut Options<'_>,
     NamedEntryPoints { on_http, on_https }: NamedEntryPoints,
 ) -> Result<(), LabelProblem> {
-    // As in Traefik, 0 stands for the default.
-    let priority = options.parse("priority", parse_number).inspect_err(|_| {
-        // Any route for its hosts may be broader.
-        router.priority = router.rule.find_host_limit().map_or(router.priority, |_| i64::MAX);
-    });
-    router.priority = priority?.filter(|priority| *priority != 0).unwrap_or(router.priority);
+    match options.parse("priority", parse_number) {
+        // As in Traefik, 0 stands for the default.
+        Ok(None | Some(0)) => {}
+        Ok(Some(priority)) => router.priority = priority,
+        Err(problem) => {
+            // The intended priority is unknown, so the broken router must win against all routes for its
+            // hosts.
+            if router.rule.find_host_limit().is_some() {
+                router.priority = i64::MAX;
+            }
+            return Err(problem);
+        }
+    }
     router.middlewares = options.parse_list("middlewares", parse_middleware_reference)?;
     let mut tls_options = options.take_prefixed("tls.");
+    // Any label `tls.*` implies `tls=true`.
     let tls = options.parse("tls", parse_flag)?.or((!tls_options.is_empty()).then_some(true));
     let has_tls = tls == Some(true);
     let resolver = tls_options.take("certresolver");
     router.choices = Some(Choices { on_http, on_https, tls, has_resolver: resolver.is_some() });
     router.serves_http = !has_tls && (on_http || !on_https);
-    router.tls = match (has_tls, on_http, on_https) {
-        _ if resolver == Some("internal") => Tls::Internal,
-        (true, ..) | (_, _, true) => Tls::Public,
-        (false, true, false) => Tls::Off,
-        // Nothing asks for HTTPS, so no authority outside of the cluster learns the name.
-        (false, false, false) => Tls::Internal,
+    router.tls = if resolver == Some("internal") {
+        Tls::Internal
+    } else if has_tls || on_https {
+        Tls::Public
+    } else if on_http {
+        Tls::Off
+    } else {
+        // Nothing asks for HTTPS, so the host name is not disclosed to a public CA.
+        Tls::Internal
     };
     router.domains = read_domains(&mut tls_options, &mut options.warnings)?;
     router.tls_options = read_tls_options_name(&mut tls_options);
@@ -179,6 +197,8 @@ pub(super) fn read_domains(
     Ok(domains)
 }
 
+/// Reads the label `service`. Without it, a router uses the only backend of its service, or else the
+/// service's own tasks.
 fn read_receiver(
     options: &mut Options<'_>,
     backends: &BTreeMap<String, Result<Backend, Unusable>>,

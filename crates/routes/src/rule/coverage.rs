@@ -4,8 +4,9 @@ use super::Rule;
 use crate::host::covers;
 
 impl Rule {
-    /// Returns whether this rule matches each request that `other` matches. In doubt, it returns false. Each
-    /// comparison uses up one of `steps`, because nested rules could need very many.
+    /// Returns whether this rule matches every request that `other` matches. The result is conservative: it
+    /// can be false although that holds. `steps` is a budget of comparisons, because nested rules could need
+    /// very many.
     pub fn includes(&self, other: &Rule, steps: &mut u32) -> bool {
         let Some(left) = steps.checked_sub(1) else { return false };
         *steps = left;

@@ -1,5 +1,14 @@
-//! Translates the regular expressions of Go, which Traefik uses, to the syntax of the crate `regex`. Most of
-//! the syntax is the same, and is copied. So are errors, which the crate then describes.
+//! Translates the regular expressions of Go, which Traefik uses, to the syntax of the crate `regex`.
+//!
+//! Most of the syntax is the same, and is copied. Invalid syntax is copied too, so that the crate reports it.
+//! The main differences:
+//!
+//! | Go | `regex` | reason |
+//! |---|---|---|
+//! | `\d`, `\b` | `[0-9]`, `(?-u:\b)` | in Go, they cover only ASCII |
+//! | `\Qa.b\E` | `a\.b` | `regex` has no quoting |
+//! | `{x`, `[a&&b]` | `\{x`, `[a\&\&b]` | in Go, these characters are literal |
+//! | `\p{^Greek}` | `\P{Greek}` | another notation for negation |
 
 use std::collections::BTreeSet;
 
@@ -47,8 +56,11 @@ impl<'a> Translator<'a> {
         first
     }
 
+    /// Consumes a token if it comes next, and returns whether it did.
     fn accept(&mut self, token: &str) -> bool {
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     /// Removes a text between two marks, and returns it.
@@ -80,8 +92,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Translates what follows a backslash, as far as it means the same within a class. Returns whether it is
-    /// a class itself.
+    /// Translates an escape that is valid both inside and outside of `[...]`. Returns true if it stands for a
+    /// class of characters, such as `\d`, and false for a single character.
     fn translate_common_escape(&mut self) -> bool {
         if let Some(character) = self.take_octal() {
             self.add_literal(character);
@@ -109,6 +121,7 @@ impl<'a> Translator<'a> {
             if let Some(argument) = self.take_between("{", "}") {
                 self.output.extend(["{", argument, "}"]);
             } else {
+                // Without braces, `\x` takes two digits, and `\p` one letter.
                 let length = if letter == 'x' { 2 } else { usize::from(is_class) };
                 for _ in 0..length {
                     let character = self.take_character();
@@ -137,9 +150,13 @@ impl<'a> Translator<'a> {
         while !self.rest.is_empty() {
             if let Some(name) = self.take_class_name() {
                 self.output.extend(["[:", name, ":]"]);
-            } else if !self.translate_member() && !self.rest.starts_with("-]") && self.accept("-") {
-                self.output.push('-');
-                self.translate_member();
+            } else {
+                let is_class = self.translate_member();
+                // Only a single character can start a range such as `a-z`.
+                if !is_class && !self.rest.starts_with("-]") && self.accept("-") {
+                    self.output.push('-');
+                    self.translate_member();
+                }
             }
             if self.accept("]") {
                 return self.output.push(']');

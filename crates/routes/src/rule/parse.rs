@@ -1,4 +1,14 @@
-//! Parses the rules of Traefik 2 and 3, such as ``Host(`example.org`) && PathPrefix(`/api`)``.
+//! Parses the rules of Traefik 2 and 3, such as ``Host(`example.org`) && PathPrefix(`/api`)``, by recursive
+//! descent:
+//!
+//! ```text
+//! rule      = condition { "&&" condition } { "||" rule }
+//! condition = "!" condition | "(" rule ")" | Matcher "(" value { "," value } ")"
+//! ```
+//!
+//! [`estimate_rule`] runs the same parser leniently on an invalid rule. The result blocks the requests that
+//! the rule may have been meant to protect. An empty `Rule::All` matches every request, and an empty
+//! `Rule::Any` none.
 
 use std::net::IpAddr;
 
@@ -38,8 +48,9 @@ pub fn parse_rule(text: &str, syntax: Syntax) -> Result<Rule> {
     Parser { rest: text, syntax, is_lenient: false, is_negated: false }.parse_all()
 }
 
-/// Returns a rule for all requests that an invalid one may be meant for. An invalid matcher counts as
-/// fulfilled. After an error in the structure, only the named hosts limit the rule.
+/// Returns a rule that matches all requests that an invalid rule may be meant for. An invalid matcher is
+/// assumed to match. If the structure is invalid, the result matches the hosts that can be found in the text,
+/// or all requests if there are none.
 #[must_use]
 pub fn estimate_rule(text: &str, syntax: Syntax) -> Rule {
     Parser { rest: text, syntax, is_lenient: true, is_negated: false }.parse_all().unwrap_or_else(|_| {
@@ -102,7 +113,9 @@ impl Parser<'_> {
 
     fn accept(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_start();
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn expect(&mut self, token: &str) -> Result<()> {
@@ -154,8 +167,9 @@ impl Parser<'_> {
         self.expect(")")?;
         match create_matcher(name, &values, self.syntax) {
             Err(cause) if !self.is_lenient => Err(cause),
+            // Under a negation, a matcher that never matches widens the rule.
             Err(_) if self.is_negated => Ok(Rule::Any(Vec::new())),
-            // An empty host, as from a variable without a value, is no request's.
+            // An empty host, as from a variable without a value, matches no request.
             Err(_) if name.eq_ignore_ascii_case("host") => {
                 Ok(Rule::Any(values.iter().flat_map(|value| guess_hosts(value)).collect()))
             }
@@ -196,19 +210,23 @@ fn combine(mut rules: Vec<Rule>, join: fn(Vec<Rule>) -> Rule) -> Rule {
     if rules.len() == 1 { rules.remove(0) } else { join(rules) }
 }
 
+/// Returns the rule for a matcher such as `Host` with its values. A template is a value with a placeholder of
+/// Traefik 2, such as `/users/{id}`.
 fn create_matcher(name: &str, values: &[String], syntax: Syntax) -> Result<Rule> {
     let is_template = |value: &str| syntax != Syntax::Third && has_placeholder(value);
     // Version 2 allows several values, of which one must match.
     let match_any = |create: &dyn Fn(&str) -> Result<Rule>| {
         Ok(combine(values.iter().map(|value| create(value)).collect::<Result<_>>()?, Rule::Any))
     };
-    let match_path = |end: &str, create: fn(String) -> Rule| {
-        match_any(&|path| match path {
-            _ if !path.starts_with('/') => Err(anyhow!("the path {path:.80?} does not begin with /")),
-            _ if is_template(path) => {
-                Ok(Rule::PathRegex(check_regex(&(convert_template(path, "[^/]+")? + end))?))
+    // `anchor` ends the regular expression for a path with placeholders.
+    let match_path = |anchor: &str, create: fn(String) -> Rule| {
+        match_any(&|path| {
+            ensure!(path.starts_with('/'), "the path {path:.80?} does not begin with /");
+            if is_template(path) {
+                Ok(Rule::PathRegex(check_regex(&(convert_template(path, "[^/]+")? + anchor))?))
+            } else {
+                Ok(create(path.to_owned()))
             }
-            _ => Ok(create(path.to_owned())),
         })
     };
     match (name.to_ascii_lowercase().as_str(), values) {

@@ -17,6 +17,7 @@ pub(super) fn convert_template(template: &str, default: &str) -> Result<String> 
     let mut regex = "^".to_owned();
     let mut rest = template;
     while let Some((literal, placeholder)) = rest.split_once('{') {
+        // The expression in a placeholder can contain braces itself, as in `{id:[0-9]{4}}`.
         let mut depth = 1;
         let end = placeholder.find(|character| {
             depth += i32::from(character == '{') - i32::from(character == '}');
