@@ -46,9 +46,10 @@ impl DetachKeys {
                 (None, _) => Err(invalid()),
             }
         };
-        // `split` returns one empty name for an empty text.
-        let names = text.split(',').filter(|_| !text.is_empty());
-        let sequence = names.map(parse_key).collect::<Result<Vec<u8>, _>>()?;
+        if text.is_empty() {
+            return Ok(DetachKeys::default());
+        }
+        let sequence = text.split(',').map(parse_key).collect::<Result<Vec<u8>, _>>()?;
         Ok(DetachKeys { repeated: find_repeated_beginnings(&sequence), sequence, matched: 0 })
     }
 

@@ -66,9 +66,10 @@ pub fn format_running(service: &Service) -> String {
 /// Returns whether a service has a published port or the labels of a route, so that its program is not meant
 /// to end.
 fn is_server(service: &Service) -> bool {
-    let Some(spec) = service.spec.as_ref().filter(|_| !service.is_job() && service.stack != RUN_STACK) else {
+    if service.is_job() || service.stack == RUN_STACK {
         return false;
-    };
+    }
+    let Some(spec) = &service.spec else { return false };
     let containers = spec.template.iter().flat_map(|template| &template.container);
     let labels = containers.flat_map(|container| &container.labels).chain(&spec.labels);
     // Compose files also use this label to say that a service has no route.
@@ -94,7 +95,8 @@ pub fn format_route_tasks(route: &Route) -> String {
     if route.asleep { "asleep".to_owned() } else { route.tasks.to_string() }
 }
 
-/// Describes how the number of a service's tasks follows its load now; empty if it does not.
+/// Describes the settings and the current state of a service's autoscaling. The text is empty without
+/// autoscaling.
 #[must_use]
 pub fn describe_scaling(service: &Service) -> String {
     let Some(policy) = service.spec.as_ref().and_then(|spec| spec.scale) else { return String::new() };
@@ -154,8 +156,14 @@ pub fn format_cpus(nano_cpus: u64) -> String {
 
 /// Formats CPUs and memory, as far as they are not 0.
 pub fn format_resources(nano_cpus: u64, bytes: u64) -> String {
-    let cpus = (nano_cpus > 0).then(|| format!("{} CPUs", format_cpus(nano_cpus)));
-    Vec::from_iter(cpus.into_iter().chain((bytes > 0).then(|| format_bytes(bytes)))).join(", ")
+    let mut parts = Vec::new();
+    if nano_cpus > 0 {
+        parts.push(format!("{} CPUs", format_cpus(nano_cpus)));
+    }
+    if bytes > 0 {
+        parts.push(format_bytes(bytes));
+    }
+    parts.join(", ")
 }
 
 /// Returns the state of a task in lists. A node that is not reachable cannot report the end of its tasks, so
@@ -203,11 +211,9 @@ pub fn list_further_settings(service: &Service) -> Option<BTreeMap<String, Vec<S
     if let Some(lifecycle) = lifecycle {
         settings
             .retain(|name, _| name != "deploy.max_concurrent" && !name.starts_with("deploy.restart_policy."));
-        settings.extend(
-            Some(lifecycle.restart)
-                .filter(|policy| !policy.is_empty())
-                .map(|policy| ("restart".to_owned(), vec![policy])),
-        );
+        if !lifecycle.restart.is_empty() {
+            settings.insert("restart".to_owned(), vec![lifecycle.restart]);
+        }
     }
     Some(settings)
 }
@@ -231,12 +237,14 @@ pub fn remove_escapes(text: &str) -> String {
             continue;
         }
         match chars.next() {
+            // A control sequence (CSI), such as a colour, ends with a character from `@` to `~`.
             Some('[') => drop(chars.find(|c| ('@'..='~').contains(c))),
-            // A string ends with a bell, or with another sequence.
+            // A control string, such as a title, ends with a bell, another escape, or the line.
             Some(']' | 'P' | 'X' | '^' | '_') => {
                 while chars.next_if(|c| !matches!(c, '\x07' | '\x1b' | '\n')).is_some() {}
                 chars.next_if_eq(&'\x07');
             }
+            // Other sequences have intermediate characters, and then one final character.
             Some(' '..='/') => drop(chars.find(|c| !(' '..='/').contains(c))),
             _ => {}
         }

@@ -1,4 +1,7 @@
-//! Rules for measurements and logs of the past, on which agents, controllers and clients agree.
+//! Constants and helpers for the usage history (measurements of CPU, memory and requests over time) and for
+//! the logs of removed tasks. Agents store this data, controllers merge it, and clients show it, so all three
+//! must agree on these rules. A *mark* is an event in a chart, such as a deployment. Times are in
+//! milliseconds.
 
 use crate::v1::{ReadableStacks, RemovedLog, UsageMark, UsagePoint};
 
@@ -47,7 +50,8 @@ pub fn hash_name(name: &str) -> u32 {
 }
 
 impl ReadableStacks {
-    /// Returns whether the user may read data that a stack has had since `origin`.
+    /// Returns whether the user may read data of a stack that was recorded from the time `origin` on. Data
+    /// from before the stack's creation belongs to an earlier stack with the same name.
     #[must_use]
     pub fn allows(&self, stack: &str, origin: u64) -> bool {
         self.all || self.created.get(stack).is_some_and(|created| origin >= *created)
@@ -55,7 +59,7 @@ impl ReadableStacks {
 }
 
 impl RemovedLog {
-    /// Returns the names by which users find the log. A name means the first of these that some log has.
+    /// Returns the names by which users find the log, in the order of their precedence.
     #[must_use]
     pub fn list_names(&self) -> [&str; 5] {
         let [service, short_service, stack] = list_names(&self.stack, &self.service);

@@ -1,7 +1,8 @@
 //! Describes each kind of object once for all clients. `wharf get`, `describe`, `inspect` and `rm`, watches,
-//! completion, suggestions and the lists of the console follow from the tables of this file.
+//! shell completion, suggestions and the lists of the web console are all driven by the tables in this file.
 //!
-//! A kind has a module with its [`Description`], and with [`Described`] for its message.
+//! Each kind has a submodule that defines its [`Description`] (names and calls), and implements [`Described`]
+//! (rows and details) for its protobuf message.
 
 mod account;
 mod cells;
@@ -59,7 +60,8 @@ pub const KINDS: &[&Description] = &[
 /// Lists of the console, in the order of its navigation.
 pub const PAGES: &[&Page] = &[&VOLUME_PAGE, &network::PAGE, &IMAGE_PAGE, &file::PAGE];
 
-/// Connects each variant of [`Object`] with its message.
+/// Implements the conversions between [`Object`], a protobuf `oneof`, and the message of each of its
+/// variants.
 macro_rules! connect_messages {
     ($($variant:ident($message:ident),)*) => {
         impl Object {

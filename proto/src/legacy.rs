@@ -1,5 +1,23 @@
 //! Reads the responses of clusters at older feature levels.
 
+use wharf_cluster::model::Activity;
+
+use crate::v1::Service;
+
+/// Derives the activity of a service from its numbers of tasks, because controllers below feature level 7 do
+/// not send it.
+pub(crate) fn derive_activity(service: &Service) -> Activity {
+    let policy = service.spec.as_ref().and_then(|spec| spec.scale);
+    let can_sleep = policy.is_some_and(|policy| policy.min == 0 && !policy.suspended);
+    match service.desired {
+        _ if service.removing => Activity::Stopped,
+        0 if can_sleep => Activity::Asleep,
+        0 if service.mode == "replicated" => Activity::Stopped,
+        _ if can_sleep && service.running == 0 => Activity::Waking,
+        _ => Activity::Running,
+    }
+}
+
 /// Recognizes a wait for a dependency below feature level 6, where only the text of the reason shows it.
 pub(crate) fn is_wait_by_old_text(reason: &str) -> bool {
     reason.starts_with("waiting for ")

@@ -55,7 +55,7 @@ pub(crate) fn check_stored_name(field: &str, value: &str) -> Result<(), Invalid>
             format!("is longer than {limit} characters, the limit on node {node}"),
         ));
     }
-    // Host names can start with any of these characters.
+    // Unlike other names, a node's name may start with any allowed character, so a letter is put before it.
     check_name_up_to(MAX_STORED_NAME_LENGTH, field, &format!("x{node}"))
 }
 

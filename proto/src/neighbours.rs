@@ -1,4 +1,5 @@
-//! Tickets with which the leader lets one node read one blob from another.
+//! Tickets for sharing images between nodes. A node serves a blob to another node only with a ticket from the
+//! leader. A ticket is an HMAC of the reader's id and the blob, under a key of the serving node.
 
 use ring::hmac;
 

@@ -1,5 +1,5 @@
-//! Reads the plan of a stack for its users, and adds notes about what the author of its Compose file may not
-//! expect.
+//! Helpers for the plan of a stack: whether it changes anything, and notes about effects that the author of
+//! the Compose file may not expect.
 
 use crate::legacy::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, PlannedNote, Service, ServiceSpec, StackSpec, mount};

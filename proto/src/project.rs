@@ -1,5 +1,9 @@
-//! Listings of a project's files, as clients, controllers and agents exchange them: their limits, their
-//! chunks, and how they become files again.
+//! Listings of the files of a Compose project, such as `./nginx.conf`, which the client uploads so that nodes
+//! can mount them.
+//!
+//! A listing is a sorted list of files, directories and links. The content of a file is split into chunks,
+//! which are identified by their digests and sent separately. This module has the limits, the validation of
+//! untrusted listings, and the code that writes a listing to disk.
 
 use crate::{
     Invalid,
@@ -31,14 +35,15 @@ pub const MAX_PROJECT_ENTRIES: usize = 4000;
 pub const MAX_MOUNT_BYTES: u64 = 10 << 20;
 /// Largest number of files, directories and links in a mount.
 pub const MAX_MOUNT_ENTRIES: usize = 2000;
-/// Directory in which projects pretend to be that come from no directory of a client.
+/// Parent of the fictitious root directories of projects that were not uploaded from a client's directory.
 pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
 /// Name of the file or directory that containers see, in the volume of a project's directory.
 pub const CONTENT_NAME: &str = "content";
-/// Name of the directory beside it with the project's versions of the files that a container has changed,
-/// too.
+/// Name of the directory next to [`CONTENT_NAME`] for conflicts: it holds the project's version of each file
+/// that a container has also changed.
 pub const CONFLICTS_NAME: &str = "conflicts";
-/// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
+/// Suffixes of the journal files that SQLite keeps beside a database. They are only valid together with that
+/// database file.
 pub const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
 /// Permissions that are kept. Set-id bits would be the permissions of another user on the node.
 pub const MODE_MASK: u32 = 0o777;
@@ -88,8 +93,8 @@ pub fn join_paths(directory: &str, path: &str) -> String {
     }
 }
 
-/// Returns whether a file system can take a name for `.git`. Git runs the commands that the settings in this
-/// directory name.
+/// Returns whether some file system would treat a name as `.git`. Such a directory is dangerous, because Git
+/// runs commands that its settings name.
 #[must_use]
 pub fn is_git_directory(name: &str) -> bool {
     // HFS+ ignores these characters.
@@ -155,13 +160,14 @@ impl ProjectEntry {
 }
 
 impl ProjectListing {
-    /// Returns the listing of a directory with these entries, of which the first with a path counts. Missing
-    /// directories are added. Entries below a file or a link are left out.
+    /// Returns the listing of a directory with these entries. Of several entries with the same path, the
+    /// first is kept. Missing parent directories are added. Entries below a file or a link are left out.
     pub fn from_entries(entries: impl IntoIterator<Item = ProjectEntry>) -> Self {
         let mut by_path: BTreeMap<String, ProjectEntry> = BTreeMap::new();
         for entry in entries {
             by_path.entry(entry.path.clone()).or_insert(entry);
         }
+        // Add the missing parents, up to the root.
         let mut parents: Vec<String> = by_path.keys().map(|path| find_parent(path).to_owned()).collect();
         parents.push(String::new());
         while let Some(path) = parents.pop() {
@@ -170,6 +176,7 @@ impl ProjectListing {
                 ProjectEntry::directory(path.clone(), DEFAULT_DIRECTORY_MODE)
             });
         }
+        // Drop the entries whose parent is not a directory. Parents are sorted before their content.
         let mut directories = BTreeSet::new();
         by_path.retain(|path, entry| {
             let is_reached = path.is_empty() || directories.contains(find_parent(path));

@@ -74,16 +74,7 @@ impl v1::Service {
         if !self.activity.is_empty() {
             return Activity::from_keyword(&self.activity);
         }
-        // Controllers below feature level 7 send only the numbers.
-        let policy = self.spec.as_ref().and_then(|spec| spec.scale);
-        let can_sleep = policy.is_some_and(|policy| policy.min == 0 && !policy.suspended);
-        Some(match self.desired {
-            _ if self.removing => Activity::Stopped,
-            0 if can_sleep => Activity::Asleep,
-            0 if self.mode == "replicated" => Activity::Stopped,
-            _ if can_sleep && self.running == 0 => Activity::Waking,
-            _ => Activity::Running,
-        })
+        Some(crate::legacy::derive_activity(self))
     }
 
     /// Returns whether the tasks of the service are to complete.

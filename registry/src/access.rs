@@ -1,8 +1,14 @@
-//! Access control: identifies the sender of a request, and decides what it may do.
+//! Authentication: identifies the sender of a request. The module `rules` then decides what it may do.
 //!
-//! The sender is a member of the cluster (by its client certificate), an account (by its password, or by a
-//! token that it got for the password), a user of the cluster (in any of these ways), or a client without an
-//! identity. `rules` decides what each of them may do.
+//! | sender | proof |
+//! |---|---|
+//! | member of the cluster (controller, agent, registry, admin) | client certificate |
+//! | user of the cluster | client certificate; or as password a cluster token, or a temporary password from [`Access::issue_password`] |
+//! | account that exists only in the registry | name and password |
+//! | anonymous client | none |
+//!
+//! As with Docker's registries, a client can exchange its password for a bearer token with limited scopes
+//! ([`Access::issue_token`]). The rights of members and users come from the controllers.
 
 mod accounts;
 mod members;
@@ -198,6 +204,7 @@ impl Access {
         needed: Permission<'_>,
         scopes: Option<Vec<Scope>>,
     ) -> Result<Sender, LoginError> {
+        // The controllers are asked about the one repository that the request would change.
         let checked = find_change(needed).map(|(_, repository)| repository.to_owned());
         let rights = if user.has_admin_certificate {
             self.members.find(Role::Admin, &user.id, None).await.ok_or(reject(REVOKED))?;
@@ -283,7 +290,10 @@ impl Access {
         // Without an account, the check takes as long as with one. So the time does not reveal which accounts
         // exist.
         let is_correct = self.passwords.check(hash, &credentials.password).await;
-        name.zip(account).filter(|_| is_correct).ok_or(reject(WRONG_PASSWORD))
+        if !is_correct {
+            return Err(reject(WRONG_PASSWORD));
+        }
+        name.zip(account).ok_or(reject(WRONG_PASSWORD))
     }
 
     async fn check_password(
@@ -321,7 +331,7 @@ fn reject(reason: &'static str) -> LoginError {
     LoginError::Rejected(reason.into())
 }
 
-/// Returns the change that a permission is for, with its repository.
+/// Returns the action and the repository, if the permission is for changing a repository.
 fn find_change(needed: Permission<'_>) -> Option<(Action, &str)> {
     match needed {
         Permission::Use(action, repository) if action != Action::Pull => Some((action, repository)),

@@ -1,4 +1,12 @@
 //! Handles HTTP requests: the OCI distribution API, logins, accounts, and the state of the registry.
+//!
+//! A request passes through these steps:
+//!
+//! 1. `handle` parses the path to a `Route`, and counts the request in the metrics.
+//! 2. `respond_as_replica` (in `replicas`) refuses it if this replica is not the primary.
+//! 3. `respond` identifies the sender and checks its permission. If the request is for an image of another
+//!    registry, the pull-through cache fetches a copy first.
+//! 4. `execute` calls the handler for the route and the method.
 
 mod accounts;
 mod blobs;
@@ -60,7 +68,8 @@ pub struct Client {
     pub has_tls: bool,
     /// Certificate of the client, if it has one of the cluster.
     pub certificate: Option<Leaf>,
-    /// Place of the connection among the anonymous ones, until a request is allowed.
+    /// Handle with which the connection is marked as authenticated. Until then, the listener's limits for
+    /// anonymous connections apply to it.
     pub admission: Admission,
 }
 
@@ -72,7 +81,7 @@ pub struct Api {
     /// `None` outside of a cluster, and for a bucket.
     pub(crate) replication: Option<Arc<Replication>>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Limits checks of passwords, which take long or need a controller.
+    /// Limits the password checks per client address, because a check is slow or needs a controller.
     pub(crate) logins: Throttle,
     /// Address at which clients reach the registry, if it differs from the one in their requests.
     pub(crate) external_url: Option<String>,
@@ -122,7 +131,7 @@ impl Api {
         measurement.count_response(response)
     }
 
-    /// Identifies the sender of a request. A request with a password waits for a turn of its address.
+    /// Identifies the sender of a request. Requests with a password are throttled by client address.
     async fn identify(
         &self,
         client: &Client,
@@ -144,14 +153,22 @@ impl Api {
             let nobody = Sender::Anonymous { has_token: false };
             return self.execute(client, &nobody, route, parts, body).await;
         };
-        let source = match &route {
+        // A request that mounts a blob also needs access to the repository that has the blob.
+        let mount_source = match &route {
             Route::Uploads(_) => {
                 parse_query::<uploads::StartQuery>(parts).ok().and_then(|query| query.source())
             }
             _ => None,
         };
         let challenge = |error: ApiError, needed: Permission<'_>| {
-            token::add_challenge(error, self.external_url.as_deref(), client, parts, needed, source.as_ref())
+            token::add_challenge(
+                error,
+                self.external_url.as_deref(),
+                client,
+                parts,
+                needed,
+                mount_source.as_ref(),
+            )
         };
         let sender = match self.identify(client, parts, needed).await {
             Ok(sender) => sender,
@@ -177,8 +194,8 @@ impl Api {
         if let Permission::Use(Action::Pull, repository) = needed {
             self.check_private_images(&sender, repository, cached.as_ref(), parts).await?;
         }
-        // Copies cannot be changed. An upload is recognized by the name of its repository, because `find`
-        // only recognizes manifests and blobs.
+        // Cached copies are read-only. An upload is recognized by the name of its repository, because
+        // `ImageCache::find` only recognizes manifests and blobs.
         let is_copy = match &route {
             Route::Uploads(repository) | Route::Upload(repository, _) => self.cache.is_reserved(repository),
             _ => cached.is_some(),
@@ -206,10 +223,11 @@ impl Api {
         needed: Permission<'_>,
         is_cache_request: bool,
     ) -> Result<Decision, StorageError> {
-        let identified = decide(AnonymousAccess::None, sender, needed);
+        // First decide as if there were no anonymous access.
+        let by_identity = decide(AnonymousAccess::None, sender, needed);
         let anonymous = self.access.anonymous();
         // Only `AnonymousAccess::Pull` opens some images and not others.
-        if identified == Decision::Allowed || anonymous != AnonymousAccess::Pull {
+        if by_identity == Decision::Allowed || anonymous != AnonymousAccess::Pull {
             return Ok(decide(anonymous, sender, needed));
         }
         let may_be_private = is_cache_request
@@ -222,10 +240,12 @@ impl Api {
                 },
                 Permission::LogIn | Permission::ManageAccounts => false,
             };
-        Ok(if may_be_private { identified } else { decide(anonymous, sender, needed) })
+        Ok(if may_be_private { by_identity } else { decide(anonymous, sender, needed) })
     }
 
-    /// Checks that a node gets no images that need the cluster's logins for the users of its Docker socket.
+    /// Keeps the users of a node's Docker socket from pulling private images with the node's certificate.
+    /// These are the images of the cluster's Docker endpoint, and cached images that need one of the
+    /// cluster's logins.
     async fn check_private_images(
         &self,
         sender: &Sender,
@@ -254,6 +274,21 @@ impl Api {
             return self.cache.list_cached_repositories().await.map(Some);
         }
         Ok(None)
+    }
+
+    /// Returns whether the sender may pull from `repository`, and therefore mount its blobs in another
+    /// repository.
+    async fn may_mount_from(
+        &self,
+        sender: &Sender,
+        repository: &str,
+        parts: &Parts,
+    ) -> Result<bool, StorageError> {
+        let is_cache_request = false;
+        let decision =
+            self.decide(sender, Permission::Use(Action::Pull, repository), is_cache_request).await?;
+        Ok(decision == Decision::Allowed
+            && self.check_private_images(sender, repository, None, parts).await.is_ok())
     }
 
     /// Executes a request whose sender has the permission for it.
@@ -335,12 +370,9 @@ impl Api {
 
             (Route::Uploads(repo), &Method::POST) => {
                 let mut query: uploads::StartQuery = parse_query(parts)?;
-                let is_cache_request = false;
                 // Without access to the other repository, the client uploads the blob instead of mounting it.
                 if let Some(from) = &query.from
-                    && (self.decide(sender, Permission::Use(Action::Pull, from), is_cache_request).await?
-                        != Decision::Allowed
-                        || self.check_private_images(sender, from, None, parts).await.is_err())
+                    && !self.may_mount_from(sender, from, parts).await?
                 {
                     query.from = None;
                 }

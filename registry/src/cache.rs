@@ -162,6 +162,7 @@ impl ImageCache {
         is_member: bool,
     ) -> Result<Option<RemoteContent>, ApiError> {
         let (Route::Manifest(repository, _) | Route::Blob(repository, _)) = route else { return Ok(None) };
+        // Without `?ns=`, only the name of the repository can refer to another registry.
         let Ok(Query(Namespace { ns: Some(host) })) = Query::try_from_uri(uri) else {
             let original = self.find_original(repository);
             return Ok(original.and_then(|(host, name)| RemoteContent::new(route, host, name)));
@@ -169,12 +170,13 @@ impl ImageCache {
         let is_allowed = self.upstreams.allows(&host, is_member).await;
         let content = if is_allowed { RemoteContent::new(route, &host, repository.as_str()) } else { None };
         match content {
-            // Members name another registry only if they take this one for its cache. An image of this
-            // registry with the same name would be the wrong one.
+            // A member sends `?ns=` only because it expects this registry to be a cache for that host.
+            // Serving one of this registry's own images with the same name would give it the wrong image.
             None if is_member => {
                 Err(ApiError::new(Code::ManifestUnknown, format!("this registry is no cache for {host}")))
             }
-            // Other clients may use this registry as a mirror, whose own images have the same names.
+            // Other clients may use this registry as a mirror to which the images were pushed under the same
+            // names. With `None`, they get these images.
             content => Ok(content),
         }
     }

@@ -14,7 +14,8 @@ use wharf_proto::v1::{
 
 /// Timeout for the response to a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a report of a replica. Another controller must get the next report before a failover.
+/// Timeout for a report of a replica. It is short, so that the next report can reach another controller
+/// before the leader considers this replica lost.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a response. A name of an image has about 150 bytes, and large clusters use many images.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -80,8 +81,8 @@ pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, Controller
     let response = client.get_members(GetMembersRequest {});
     let members = receive(dialer, address.clone(), response).await?.into_inner();
     if !members.controller_addresses.is_empty() {
-        // The address in use stays, because this machine may reach none of the addresses that the controllers
-        // advertise.
+        // The address of the present connection is kept, because this machine may be unable to reach any of
+        // the addresses that the controllers advertise.
         let addresses: BTreeSet<_> = members.controller_addresses.iter().cloned().chain([address]).collect();
         dialer.set_addresses(addresses.into_iter().collect());
     }
@@ -98,7 +99,9 @@ pub(crate) async fn check_user(
     Ok(receive(dialer, address, client.check_user(request)).await?.into_inner())
 }
 
-/// Reports the state of a replica, and returns the roles. Keeps `connection` for the next report if it works.
+/// Reports the state of a replica, and returns the roles of the registry's replicas. Returns `None` if the
+/// cluster has no roles for the registry, or is too old to support replication. After a success, `connection`
+/// is kept for the next report.
 pub(crate) async fn report_replica(
     dialer: &Dialer,
     connection: &mut Option<Connected>,

@@ -9,7 +9,7 @@ use crate::cache::local_repository;
 use crate::cluster::{ControllerError, fetch_image_names};
 use crate::storage::{ExpiredTag, ImageInUse};
 
-/// Images that a cluster needs, and images that it has given up.
+/// Images that a cluster needs, and tags that it no longer needs.
 #[derive(Debug, Default)]
 pub struct ClusterImages {
     /// Images that services and single containers use, or would use after a rollback.
@@ -28,21 +28,22 @@ pub async fn fetch_images_in_use(dialer: &Dialer) -> Result<ClusterImages, Contr
     })
 }
 
-/// Returns the places in this registry where an image may be stored. This registry can have several host
-/// names, so the host in the image name does not matter. Images of other registries may be in the cache.
+/// Returns each combination of a repository and a tag or digest under which this registry may store an image.
+/// The image may have been pushed here: then its host is ignored, because this registry can have several host
+/// names. Or it may be a cached copy from another registry.
 fn find_references(name: &str) -> Vec<ImageInUse> {
     // No registry contains an image with an invalid name.
     let Ok(image) = name.parse::<ImageName>() else { return Vec::new() };
     let cached = local_repository(&image).map(|repository| repository.to_string());
     let repositories = [Some(image.repository().to_owned()), cached];
     let references = [image.tag().map(str::to_owned), image.digest().map(ToString::to_string)];
-    let of_repository = |repository: String| {
-        references
-            .iter()
-            .flatten()
-            .map(move |reference| ImageInUse { repository: repository.clone(), reference: reference.clone() })
-    };
-    repositories.into_iter().flatten().flat_map(of_repository).collect()
+    let mut images = Vec::new();
+    for repository in repositories.iter().flatten() {
+        for reference in references.iter().flatten() {
+            images.push(ImageInUse { repository: repository.clone(), reference: reference.clone() });
+        }
+    }
+    images
 }
 
 #[cfg(test)]

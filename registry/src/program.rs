@@ -93,19 +93,23 @@ async fn serve(args: ServeArgs) -> Result<()> {
     Ok(())
 }
 
-/// Lets the cluster give the registry a role, if it can be a primary or a standby.
+/// Starts to take part in replication, in which the cluster's leader makes this registry the primary or a
+/// standby. Returns `None` if replication is impossible: it needs a cluster, TLS, and a store in a directory.
 async fn start_replication(
     server: &mut Server,
     args: &ServeArgs,
     cluster: Option<&Cluster>,
 ) -> Result<Option<Arc<Replication>>> {
     let is_possible = matches!(args.store.location(), Location::Directory(_)) && !args.plain_http;
-    let Some(cluster) = cluster.filter(|_| is_possible) else {
-        ensure!(
-            args.standby_for.is_none(),
-            "--standby-for needs a member of a cluster (--join), TLS, and a store in a directory"
-        );
-        return Ok(None);
+    let cluster = match cluster {
+        Some(cluster) if is_possible => cluster,
+        _ => {
+            ensure!(
+                args.standby_for.is_none(),
+                "--standby-for needs a member of a cluster (--join), TLS, and a store in a directory"
+            );
+            return Ok(None);
+        }
     };
     let address = membership::find_address(args)?;
     let replication = Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone());

@@ -1,8 +1,13 @@
-//! Replication of a store in a directory: one primary serves clients, and standbys copy its objects.
-//! `wharf_cluster::registry_roles` has the rules, and the reasons why they are safe.
+//! Replication of a store in a directory: one replica, the primary, serves clients, and the other replicas,
+//! the standbys, copy its objects. The leader of the cluster's controllers assigns these roles. The *epoch*
+//! counts the changes of the primary. `wharf_cluster::registry_roles` has the rules, and the reasons why they
+//! are safe.
 //!
-//! * `reports`: gets the role from the leader; `record`: keeps it on the disk
-//! * `primary`: admits clients, and answers standbys; `standby`: copies; `protocol`: their messages
+//! * `reports`: reports to the leader every second, and applies the role in its response.
+//! * `record`: keeps the last role on the disk.
+//! * `primary`: admits clients, delays writes until the standbys have them, and answers standbys.
+//! * `standby`: copies the primary's changes.
+//! * `protocol`: the messages between a standby and the primary.
 
 mod primary;
 mod protocol;
@@ -30,32 +35,45 @@ pub(crate) use record::is_standby;
 pub(crate) struct Replication {
     storage: Arc<Storage>,
     cluster: Cluster,
-    /// The registry as in image names.
+    /// Name of the registry in image names (`HOST:PORT`). It is the same for all replicas.
     host: String,
+    /// Address and store ID of this replica.
     replica: RegistryReplica,
-    /// Identifies this process. Positions and times of another process mean nothing here.
+    /// Random ID of this process. Journal positions and times start at zero in each process, so those that a
+    /// standby sends back are only valid together with this ID.
     run: String,
     started: Instant,
     record: tokio::sync::Mutex<Record>,
     role: Mutex<Role>,
-    /// Address and epoch of the primary that this replica copies.
-    followed: watch::Sender<Option<(String, u64)>>,
+    /// Primary that this replica copies; `None` unless it is a standby.
+    followed: watch::Sender<Option<FollowedPrimary>>,
     /// Notified after writes, progress of standbys, and responses of the leader.
     changed: Notify,
-    /// Time of the last transfer of a client. Each running transfer holds a reference.
+    /// Time when a client last transferred a blob. Each running transfer holds a clone of the `Arc`, so the
+    /// reference count shows whether any is running.
     last_transfer: Arc<Mutex<Duration>>,
 }
 
+/// Primary that a standby copies.
+#[derive(Clone, PartialEq, Eq)]
+struct FollowedPrimary {
+    address: String,
+    epoch: u64,
+}
+
+/// Present role of this replica.
 enum Role {
     /// The leader has not responded yet.
     Unknown,
+    /// This replica serves the clients while it holds a lease.
     Primary(Box<Primary>),
     /// The replica at this address serves the clients.
     Other(String),
 }
 
 impl Replication {
-    /// Prepares the replica at `address`. `standby_for` is the name of the registry, if that differs.
+    /// Prepares the replica at `address`. `standby_for` is the name of the registry if this replica was
+    /// started as a standby of another address.
     pub(crate) async fn open(
         storage: Arc<Storage>,
         cluster: Cluster,
@@ -67,8 +85,9 @@ impl Replication {
         let host = standby_for
             .or_else(|| is_replicated.then(|| record.host.clone()))
             .unwrap_or_else(|| address.clone());
-        // A single registry works without controllers. But a new store may replace a lost disk, and would
-        // tell clients that their images do not exist.
+        // A registry that has never had a standby serves at once, so that it works without controllers. A
+        // new, empty store waits for the leader instead: it may replace a lost disk, and would tell clients
+        // that their images do not exist.
         let is_new = record.host.is_empty() && is_empty(&storage).await?;
         let is_single = host == address && !is_replicated && !is_new;
         let role = if is_single {
@@ -91,11 +110,12 @@ impl Replication {
         })
     }
 
-    /// Follows the decisions of the leader. Never returns.
+    /// Reports to the leader, and copies the primary whenever this replica is a standby. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(self.report_at_intervals(), self.follow_primaries());
     }
 
+    /// Returns the time since the start of this process. All times of replication are measured in this way.
     fn now(&self) -> Duration {
         self.started.elapsed()
     }

@@ -119,7 +119,7 @@ impl Server {
         Ok(Server { listener, addr, tls: settings.tls, credentials, api })
     }
 
-    /// Makes the server follow the role of a replica.
+    /// Makes the server a replica: it then serves clients only while it is the primary.
     pub(crate) fn set_replication(&mut self, replication: Arc<Replication>) {
         self.api.replication = Some(replication);
     }
@@ -250,6 +250,7 @@ where
     let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::spawn(async move {
         let mut connection = pin!(connection);
+        // `None` as long as the connection has not ended.
         let mut result = tokio::select! {
             result = connection.as_mut() => Some(result),
             () = state.closing() => None,
@@ -257,7 +258,8 @@ where
         if result.is_none() {
             connection.as_mut().graceful_shutdown();
         }
-        // Running requests can finish. A connection without requests only gets one more timeout.
+        // Wait as long as requests are running. An idle connection that does not close within `STOP_TIMEOUT`
+        // is dropped.
         while result.is_none() {
             result = tokio::time::timeout(STOP_TIMEOUT, connection.as_mut()).await.ok();
             if state.is_idle() {

@@ -1,5 +1,10 @@
-//! Storage of blobs, manifests, tags and unfinished uploads. Everything is an object in a directory or a
-//! bucket; the process keeps no state that it needs after a restart.
+//! Storage of blobs, manifests, tags and unfinished uploads. Everything is an *object* in a directory or an
+//! S3 bucket; the process keeps no state that it needs after a restart.
+//!
+//! The bytes of a blob are an object of their own, its *content*. Each repository that has the blob contains
+//! a small *link* to this content. `layout` lists the paths of all objects, and `objects` hides the
+//! difference between a directory and a bucket. Most other submodules add the methods for one topic to
+//! [`Storage`].
 
 mod blobs;
 mod chunks;
@@ -182,7 +187,9 @@ pub type ByteStream<'a> = BoxStream<'a, Result<Bytes, StorageError>>;
 pub struct Storage {
     objects: Objects,
     limits: Limits,
+    /// In a directory: unfinished uploads to whose file the next chunk can be appended.
     partial_uploads: PartialUploads,
+    /// In a bucket: unfinished uploads whose chunks are being concatenated in the background.
     joins: Joins,
     /// Lock of the data directory while a registry serves it.
     _lock: Option<File>,
@@ -201,8 +208,9 @@ impl Storage {
 
     /// Opens the store for a command, also while a registry serves it.
     pub async fn open_shared(location: &Location, limits: Limits) -> Result<Self, StorageError> {
-        // A registry of the previous version cannot share its store. It holds the lock while it is running.
         let lock = match location {
+            // Opening upgrades a store with version 1 of the layout. That must not happen while an old
+            // registry, which holds the lock, is running.
             Location::Directory(data_dir) if layout::is_version_1(&data_dir.join(layout::STORE_DIR)) => {
                 Some(lock_directory(data_dir)?)
             }
@@ -250,7 +258,7 @@ impl Storage {
     }
 }
 
-/// Locks a data directory for a registry, and deletes the incomplete files of a killed one.
+/// Locks a data directory for this process, and deletes the incomplete files that a killed registry has left.
 fn lock_directory(data_dir: &FsPath) -> Result<File, StorageError> {
     std::fs::create_dir_all(data_dir).map_err(io_error("cannot create", data_dir))?;
     let path = data_dir.join(layout::LOCK_FILE);

@@ -82,12 +82,12 @@ fn check_standby_sizes(
     volumes: &BTreeMap<String, VolumeSpec>,
 ) -> Result<(), Invalid> {
     for service in services.values() {
-        let find = |has_limit: bool| {
+        let find_standby_volume = |has_limit: bool| {
             let matches =
                 |spec: &VolumeSpec| spec.standby.is_some() && spec.size_limit().is_some() == has_limit;
             service.template.container.volume_names().find(|name| volumes.get(*name).is_some_and(matches))
         };
-        if let Some((limited, unlimited)) = find(true).zip(find(false)) {
+        if let Some((limited, unlimited)) = find_standby_volume(true).zip(find_standby_volume(false)) {
             let reason = format!(
                 "{limited} has a size and {unlimited} has none, but they fail over together and share \
                  their space; give both a size, or neither"
@@ -100,17 +100,18 @@ fn check_standby_sizes(
 
 /// Rejects services that wait for one another, because none of them would ever start.
 fn check_dependencies(services: &BTreeMap<String, ServiceSpec>) -> Result<(), Invalid> {
+    // Services that could start are removed until none is left. The rest is in a cycle, or waits for one.
     let mut waiting: BTreeMap<&str, Vec<&str>> = services
         .iter()
         .map(|(name, service)| {
-            let others = service.depends_on.keys().map(String::as_str);
-            (name.as_str(), others.filter(|other| services.contains_key(*other)).collect())
+            let dependencies = service.depends_on.keys().map(String::as_str);
+            (name.as_str(), dependencies.filter(|other| services.contains_key(*other)).collect())
         })
         .collect();
     loop {
         let ready: Vec<&str> = waiting
             .iter()
-            .filter(|(_, others)| others.iter().all(|other| !waiting.contains_key(other)))
+            .filter(|(_, dependencies)| dependencies.iter().all(|other| !waiting.contains_key(other)))
             .map(|(name, _)| *name)
             .collect();
         if ready.is_empty() {
@@ -120,13 +121,11 @@ fn check_dependencies(services: &BTreeMap<String, ServiceSpec>) -> Result<(), In
             waiting.remove(name);
         }
     }
-    match waiting.keys().next() {
-        None => Ok(()),
-        Some(_) => {
-            let names: Vec<&str> = waiting.keys().take(8).copied().collect();
-            Err(Invalid::new("depends_on", format!("services wait for one another: {}", names.join(", "))))
-        }
+    if waiting.is_empty() {
+        return Ok(());
     }
+    let names: Vec<&str> = waiting.keys().take(8).copied().collect();
+    Err(Invalid::new("depends_on", format!("services wait for one another: {}", names.join(", "))))
 }
 
 impl From<&StackSpec> for v1::StackSpec {

@@ -1,4 +1,6 @@
-//! Conversion of the messages about standbys.
+//! Conversion of the messages about standbys, which are copies of volumes on other nodes for a failover. The
+//! leader sends each node an order for each unit (the volumes that fail over together), and the node answers
+//! with reports.
 
 use super::Invalid;
 use crate::{limits::reject_if, v1};
@@ -130,9 +132,16 @@ impl v1::StandbyStatus {
     #[must_use]
     pub fn describe(&self) -> String {
         let v1::StandbyStatus { node, state, age, .. } = self;
-        let age = age.map(|age| format!("{}s old", age / 1000));
-        let state = (state != "ready").then(|| state.clone());
-        let details: Vec<String> = ["standby".to_owned()].into_iter().chain(state).chain(age).collect();
-        if node.is_empty() { "(no standby)".to_owned() } else { format!("{node} ({})", details.join(", ")) }
+        if node.is_empty() {
+            return "(no standby)".to_owned();
+        }
+        let mut details = vec!["standby".to_owned()];
+        if state != "ready" {
+            details.push(state.clone());
+        }
+        if let Some(age) = age {
+            details.push(format!("{}s old", age / 1000));
+        }
+        format!("{node} ({})", details.join(", "))
     }
 }

@@ -1,4 +1,5 @@
-//! Conversion of volumes.
+//! Conversion and checks of volumes. A volume with `directory` holds a path of the Compose project, such as
+//! `./data`.
 
 use super::{Invalid, check_labels};
 use crate::{
@@ -46,7 +47,7 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         "standby",
         "is not possible with external, a driver or other driver_opts than size",
     )?;
-    // The options of a directory that its node has had before are the options of its bind mount.
+    // A directory that already existed on its node may have options, which describe its bind mount.
     let is_supported = |directory: &Arc<DirectorySpec>| {
         !spec.external && (spec.is_directory() || (directory.node.is_some() && spec.driver.is_empty()))
     };

@@ -69,7 +69,8 @@ pub(super) fn format_labels(labels: &BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
-/// Returns the stack that declares an object, or else the one in its labels.
+/// Returns the stack that owns an object: the `declaring` stack, or if that is empty, the stack in the
+/// object's labels.
 pub(super) fn format_owner(name: &str, declaring: &str, labels: Option<&BTreeMap<String, String>>) -> String {
     let owner =
         labels.map(|labels| find_owner(name, Some(declaring).filter(|stack| !stack.is_empty()), labels));

@@ -48,7 +48,7 @@ impl Described for Node {
         let message = format!(" {}", self.message);
         let address = match machine.translated_address.as_str() {
             "" => machine.address,
-            router => format!("{}, behind NAT at {router}", machine.address),
+            nat_address => format!("{}, behind NAT at {nat_address}", machine.address),
         };
         let mut lines = Row::default()
             .with("Node", &self.name)

@@ -25,24 +25,24 @@ pub const SERVICES: Description = Description {
 /// Services whose tasks are to complete. Only their list differs from the list of other services.
 pub const JOBS: Description = Description { plural: "jobs", aliases: &["job"], ..SERVICES };
 
-/// Returns the state of the rollout. After its end, a new image that has not come is more important.
+/// Returns the text of the column `ROLLOUT`: the state of the rollout. Unless a rollout is unfinished, a
+/// pending image update is shown instead.
 fn describe_rollout(service: &Service) -> String {
-    let rollout = service.rollout.as_ref().map(|rollout| match rollout.state() {
+    let rollout_state = service.rollout.as_ref().map(|rollout| match rollout.state() {
         Some(RolloutState::Updating) if rollout.canary => "canary".to_owned(),
         _ => rollout.state.clone(),
     });
     let has_ended = |state: &String| {
         [RolloutState::Completed, RolloutState::RolledBack].iter().any(|end| end.to_string() == *state)
     };
-    let stages = [Stage::Available, Stage::Waiting, Stage::Blocked, Stage::Unchecked];
-    match service
-        .image_update
-        .as_ref()
-        .filter(|update| stages.iter().any(|stage| stage.to_string() == update.stage))
+    let pending_stages = [Stage::Available, Stage::Waiting, Stage::Blocked, Stage::Unchecked];
+    if let Some(update) = &service.image_update
+        && pending_stages.iter().any(|stage| stage.to_string() == update.stage)
+        && rollout_state.as_ref().is_none_or(has_ended)
     {
-        Some(update) if rollout.iter().all(has_ended) => format!("image {}", update.stage),
-        _ => rollout.unwrap_or_default(),
+        return format!("image {}", update.stage);
     }
+    rollout_state.unwrap_or_default()
 }
 
 impl Described for Service {

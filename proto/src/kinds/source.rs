@@ -1,4 +1,6 @@
-//! Describes sources.
+//! Describes sources: Git repositories from which stacks are deployed automatically. A source has a main
+//! stack, and can have a preview stack for each matching branch. The "wanted" deployment of a stack is its
+//! newest commit, which may not be running yet.
 
 use super::{Described, Description, Row, Value};
 use crate::v1::{Kind, Source, SourceDeployment, SourceStack};
@@ -25,8 +27,10 @@ impl Source {
     /// Returns the reason why the main stack does not get its wanted commit, or an empty text.
     #[must_use]
     pub fn find_last_error(&self) -> &str {
-        let wanted = self.main_stack().and_then(SourceStack::wanted).filter(|_| self.error.is_empty());
-        wanted.map_or(&self.error, |wanted| &wanted.message)
+        if !self.error.is_empty() {
+            return &self.error;
+        }
+        self.main_stack().and_then(SourceStack::wanted).map_or("", |wanted| &wanted.message)
     }
 
     fn describe_preview_data(&self) -> String {

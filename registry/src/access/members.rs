@@ -1,7 +1,9 @@
-//! Members of the cluster. Certificates stay valid after a machine was removed, so the registry asks the
-//! controllers for the current members. With them, it gets the images that each node pushes now, because a
-//! node may change nothing else (ADR 22). They also list the revoked certificates. While no controller
-//! responds, the last known members keep their access.
+//! Cached list of the cluster's members.
+//!
+//! A certificate stays valid after its machine was removed, so the registry polls the controllers for the
+//! current members and the revoked certificates. The response also lists the images that each node is pushing
+//! now, because a node may change no other repository (ADR 22). While no controller responds, the last known
+//! members keep their access.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,7 +25,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time for a response.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for which a node may push after no controller has confirmed it any more.
+/// Time for which a node keeps its push rights after the last response of a controller.
 const PUSH_LIFETIME: Duration = Duration::from_secs(15);
 /// Registry in names of which only the repository matters.
 const ANY_REGISTRY: &str = "registry.invalid";
@@ -96,8 +98,8 @@ fn find_repository_of_ids() -> Option<String> {
     Some(build_shared_name_from_id(ANY_REGISTRY, &Digest::of(b"")).ok()?.repository().to_owned())
 }
 
-/// Response of the controllers.
-enum Known {
+/// Last response of the controllers.
+enum Membership {
     /// The registry was just started, and no controller has responded yet.
     Nothing,
     /// No controller can be reached since the registry was started, so all certificates are accepted.
@@ -113,20 +115,24 @@ enum Known {
     },
 }
 
-impl Known {
-    /// Returns the rights of a member, or `None` if it was removed.
+impl Membership {
+    /// Returns the push rights of a member, or `None` if it was removed. The default rights allow no push;
+    /// they only matter for nodes.
     fn find(&self, role: Role, id: &str) -> Option<Arc<PushRights>> {
         match (self, role) {
             (_, Role::User) => None,
-            (Known::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
-            (Known::Nothing | Known::Unreachable, _) => Some(Arc::default()),
-            (Known::Members { revoked, .. }, Role::Admin | Role::Registry) => {
-                revoked.iter().all(|revoked| revoked.0 != role || revoked.1 != id).then(Arc::default)
+            (Membership::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
+            (Membership::Nothing | Membership::Unreachable, _) => Some(Arc::default()),
+            (Membership::Members { revoked, .. }, Role::Admin | Role::Registry) => {
+                let is_revoked = revoked
+                    .iter()
+                    .any(|(revoked_role, revoked_id)| *revoked_role == role && revoked_id == id);
+                (!is_revoked).then(Arc::default)
             }
-            (Known::Members { controllers, .. }, Role::Controller) => {
+            (Membership::Members { controllers, .. }, Role::Controller) => {
                 controllers.contains(id).then(Arc::default)
             }
-            (Known::Members { nodes, received, .. }, Role::Agent) => {
+            (Membership::Members { nodes, received, .. }, Role::Agent) => {
                 let rights = nodes.get(id)?;
                 Some(if received.elapsed() < PUSH_LIFETIME { rights.clone() } else { Arc::default() })
             }
@@ -134,12 +140,12 @@ impl Known {
     }
 }
 
-impl From<v1::Members> for Known {
+impl From<v1::Members> for Membership {
     fn from(members: v1::Members) -> Self {
         let nodes = members.nodes.into_iter();
         let admins = members.revoked_admins.into_iter().map(|id| (Role::Admin, id));
         let registries = members.revoked_registries.into_iter().map(|id| (Role::Registry, id));
-        Known::Members {
+        Membership::Members {
             controllers: members.controllers.into_iter().collect(),
             nodes: nodes.map(|node| (node.id, Arc::new(PushRights::from_requests(&node.pushes)))).collect(),
             revoked: admins.chain(registries).collect(),
@@ -161,13 +167,13 @@ struct Attempts {
 pub(crate) struct Members {
     /// `None` if the registry has no connection to controllers.
     dialer: Option<Dialer>,
-    known: RwLock<Known>,
+    known: RwLock<Membership>,
     attempts: Mutex<Attempts>,
 }
 
 impl Members {
     pub(super) fn new(dialer: Option<Dialer>) -> Self {
-        Members { dialer, known: RwLock::new(Known::Nothing), attempts: Mutex::default() }
+        Members { dialer, known: RwLock::new(Membership::Nothing), attempts: Mutex::default() }
     }
 
     /// Keeps the members up to date. Never returns.
@@ -188,14 +194,18 @@ impl Members {
     ) -> Option<Arc<PushRights>> {
         let requested = Instant::now();
         let is_sufficient = |rights: &Arc<PushRights>| {
-            let may_get_right =
-                |(action, _): &(Action, &str)| role == Role::Agent && *action != Action::Delete;
-            wanted.filter(may_get_right).is_none_or(|(action, repository)| rights.allows(action, repository))
+            match wanted {
+                // Only a node's rights to push and to delete tags can appear with a newer response.
+                Some((action, repository)) if role == Role::Agent && action != Action::Delete => {
+                    rights.allows(action, repository)
+                }
+                _ => true,
+            }
         };
         {
             let known = self.known.read();
             let found = known.find(role, id);
-            let is_known = !matches!(*known, Known::Nothing);
+            let is_known = !matches!(*known, Membership::Nothing);
             if is_known && found.as_ref().is_some_and(is_sufficient) {
                 return found;
             }
@@ -220,8 +230,8 @@ impl Members {
         }
         let started = Instant::now();
         let result = match timeout(UPDATE_TIMEOUT, fetch_members(dialer)).await {
-            Ok(Ok(members)) => Ok(Known::from(members)),
-            Ok(Err(ControllerError::Unsupported { .. })) => Ok(Known::Unsupported),
+            Ok(Ok(members)) => Ok(Membership::from(members)),
+            Ok(Err(ControllerError::Unsupported { .. })) => Ok(Membership::Unsupported),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no controller responded within {} s", UPDATE_TIMEOUT.as_secs())),
         };
@@ -243,16 +253,16 @@ impl Members {
                     );
                 }
                 let mut known = self.known.write();
-                if matches!(*known, Known::Nothing) {
-                    *known = Known::Unreachable;
+                if matches!(*known, Membership::Nothing) {
+                    *known = Membership::Unreachable;
                 }
             }
         }
     }
 
-    fn replace(&self, new: Known) {
+    fn replace(&self, new: Membership) {
         let mut known = self.known.write();
-        if matches!(new, Known::Unsupported) && !matches!(*known, Known::Unsupported) {
+        if matches!(new, Membership::Unsupported) && !matches!(*known, Membership::Unsupported) {
             tracing::warn!(
                 "the controllers have an older version: until they are upgraded, nodes may push all images, and removed \
                  machines keep their access while their certificates are valid"

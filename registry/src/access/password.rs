@@ -104,7 +104,7 @@ impl PasswordChecker {
             }
         };
         let is_correct = run_blocking(check).await.unwrap_or(false);
-        if let (Some(key), true) = (key, is_correct) {
+        if is_correct && let Some(key) = key {
             self.remember(key);
         }
         is_correct

@@ -154,57 +154,52 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
     let is_open = match anonymous {
         AnonymousAccess::None => false,
         AnonymousAccess::Pull => matches!(needed, Permission::Use(Action::Pull, _)),
-        // Accounts would outlive a trial.
+        // Anonymous clients cannot create accounts, because these would remain after the open access is
+        // turned off.
         AnonymousAccess::Everything => needed != Permission::ManageAccounts,
     };
-    let is_allowed = match sender {
-        _ if is_open => true,
+    if is_open {
+        return Decision::Allowed;
+    }
+    match sender {
         // Clients check a new token with a request that only needs a login.
-        Sender::Anonymous { has_token } if *has_token && needed == Permission::LogIn => true,
-        Sender::Anonymous { .. } => return Decision::Unauthenticated,
+        Sender::Anonymous { has_token: true } if needed == Permission::LogIn => Decision::Allowed,
+        Sender::Anonymous { .. } => Decision::Unauthenticated,
         Sender::Member { identity, pushes } => match identity.role {
-            Role::Controller | Role::Admin | Role::Registry => true,
-            Role::User => false,
-            Role::Agent => match needed {
-                Permission::LogIn | Permission::Use(Action::Pull, _) => true,
-                // Agents push the results of builds and commits. For other changes, users of the node need an
-                // account.
-                Permission::Use(action @ (Action::Push | Action::DeleteTag), repository) => {
-                    if !pushes.allows(action, repository) {
-                        return Decision::Unauthenticated;
-                    }
-                    true
-                }
-                Permission::Use(Action::Delete, _) | Permission::ManageAccounts => false,
-            },
+            Role::Controller | Role::Admin | Role::Registry => Decision::Allowed,
+            Role::User => Decision::Denied,
+            Role::Agent => decide_for_node(pushes, needed),
         },
         Sender::Account { grants, scopes, .. } => match needed {
-            Permission::LogIn => true,
-            Permission::ManageAccounts => false,
+            Permission::LogIn => Decision::Allowed,
+            Permission::ManageAccounts => Decision::Denied,
             Permission::Use(action, repository) => {
-                return apply_scopes(
-                    grants.allows(action, repository),
-                    scopes.as_deref(),
-                    action,
-                    repository,
-                );
+                apply_scopes(grants.allows(action, repository), scopes.as_deref(), action, repository)
             }
         },
         Sender::User { rights, checked, scopes } => match needed {
-            Permission::LogIn => true,
-            Permission::ManageAccounts => rights.is_admin && scopes.is_none(),
+            Permission::LogIn => Decision::Allowed,
+            Permission::ManageAccounts if rights.is_admin && scopes.is_none() => Decision::Allowed,
+            Permission::ManageAccounts => Decision::Denied,
             Permission::Use(action, repository) => {
                 let may_change = checked.as_deref() == Some(repository) && rights.refusal.is_empty();
-                return apply_scopes(
-                    action == Action::Pull || may_change,
-                    scopes.as_deref(),
-                    action,
-                    repository,
-                );
+                apply_scopes(action == Action::Pull || may_change, scopes.as_deref(), action, repository)
             }
         },
-    };
-    if is_allowed { Decision::Allowed } else { Decision::Denied }
+    }
+}
+
+/// Decides on a request with a node's certificate. A node may pull everything, and push the results of the
+/// builds and commits that the leader has requested.
+fn decide_for_node(pushes: &PushRights, needed: Permission<'_>) -> Decision {
+    match needed {
+        Permission::LogIn | Permission::Use(Action::Pull, _) => Decision::Allowed,
+        Permission::Use(action @ (Action::Push | Action::DeleteTag), repository) => {
+            // For other pushes, users of the node can log in with an account.
+            if pushes.allows(action, repository) { Decision::Allowed } else { Decision::Unauthenticated }
+        }
+        Permission::Use(Action::Delete, _) | Permission::ManageAccounts => Decision::Denied,
+    }
 }
 
 /// Decides on an action of a sender with the `scopes` of a token, or without a token.

@@ -30,7 +30,8 @@ pub(super) struct Claims {
     /// User of the cluster, instead of an account of the registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) user: Option<ClusterUser>,
-    /// Set if the client uses the token as its password, to get the tokens with scopes.
+    /// Set for a token that serves as a password: the client exchanges it at the token service for tokens
+    /// with scopes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_password: bool,
     pub(super) scopes: Vec<Scope>,
@@ -38,8 +39,8 @@ pub(super) struct Claims {
     expires: u64,
 }
 
-/// User of the cluster whom the registry has identified. It does not contain the roles, which can change at
-/// any time.
+/// User of the cluster whom the registry has identified. The user's roles are not part of the token, because
+/// they can change at any time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClusterUser {
     /// Id of the account, or of the admin.
@@ -62,7 +63,7 @@ impl Claims {
         Claims { account, user: None, is_password: false, scopes, expires: to_seconds(now + TOKEN_LIFETIME) }
     }
 
-    /// Returns the claims of a password.
+    /// Returns the claims of a token that serves as a password. It has no scopes.
     pub(super) fn for_password(user: ClusterUser, expires: SystemTime) -> Self {
         Claims { user: Some(user), is_password: true, expires: to_seconds(expires), ..Claims::default() }
     }
@@ -106,6 +107,8 @@ impl Tokens {
     }
 }
 
+/// Verifies the signature of a token, and returns its claims. A token has the form `CLAIMS.SIGNATURE`, both
+/// in Base64.
 fn parse(key: &Key, token: &str) -> Option<Claims> {
     let (claims, signature) = token.split_once('.')?;
     let claims = URL_SAFE_NO_PAD.decode(claims).ok()?;

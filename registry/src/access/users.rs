@@ -1,5 +1,6 @@
-//! Users of the cluster. Only the controllers know their roles, so the registry asks them about each request.
-//! It keeps an answer for a moment, because a push consists of many requests.
+//! Asks the controllers for the permissions of a user of the cluster. Only the controllers know the users'
+//! roles, so the registry has to ask about each request. Answers are cached for a second, because a push
+//! consists of many requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,9 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Users {
     /// `None` if the registry is not a member of a cluster.
     dialer: Option<Dialer>,
-    /// Answers with the times of their requests, by a digest of the request, which may contain a token.
+    /// Cached answers, each with the time when it was requested. The key is a digest of the request, because
+    /// the request may contain a token.
     answers: Mutex<HashMap<Digest, (Arc<RegistryRights>, Instant)>>,
-    /// Parallel uploads of a client cause one request.
+    /// One lock per cache key, so that the parallel uploads of a client cause only one request to a
+    /// controller.
     locks: KeyedLocks<Digest>,
 }
 
@@ -37,8 +40,8 @@ impl Users {
         Users { dialer, answers: Mutex::default(), locks: KeyedLocks::default() }
     }
 
-    /// Returns the rights of a user who has access. `repository` is the one that the user wants to change, or
-    /// empty.
+    /// Returns the permissions of a user, or fails if the user has no access. `repository` is the repository
+    /// that the user wants to change, or empty.
     pub(super) async fn check(
         &self,
         user: User,
@@ -49,6 +52,7 @@ impl Users {
         let answer = tokio::time::timeout(TIMEOUT, self.find_answer(dialer, request)).await;
         let rights = answer.unwrap_or_else(|_| Err(anyhow!("none responded within {} s", TIMEOUT.as_secs())));
         match rights.map_err(|error| LoginError::Unavailable(error.to_string()))? {
+            // The controller refuses a user by responding without an account.
             rights if rights.account.is_empty() => Err(LoginError::Rejected(rights.refusal.clone().into())),
             rights => Ok(rights),
         }

@@ -82,7 +82,9 @@ pub(super) async fn list_untagged(storage: &Storage, repo: &RepoName, query: Pag
 
 /// Adds a link to the next page. Names of repositories and tags need no escaping.
 fn with_next_link(mut response: Response, page: &Page, path: &str, n: usize) -> Response {
-    if let (true, Some(last)) = (page.more, page.names.last()) {
+    if page.more
+        && let Some(last) = page.names.last()
+    {
         add_link(&mut response, &format!("{path}?n={n}&last={last}"));
     }
     response

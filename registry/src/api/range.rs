@@ -42,7 +42,7 @@ pub(super) fn parse_content_range(header: &str) -> Option<(u64, u64)> {
 
 /// Parses a number of digits only; `str::parse` also accepts a sign.
 fn parse_number(text: &str) -> Option<u64> {
-    text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

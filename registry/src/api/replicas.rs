@@ -1,4 +1,11 @@
-//! What replication means for requests: only the primary serves them, and changes wait for the standbys.
+//! Applies the rules of replication (see `crate::replication`) to HTTP requests.
+//!
+//! * Only the primary serves clients, and only while it holds a lease. A standby responds with status 503.
+//! * The response to a change is delayed until the standbys have copied the change, so that it survives a
+//!   failover.
+//!
+//! There are two exceptions. Every replica answers requests about its own process, such as health checks. And
+//! members of the cluster can pull by digest from every replica that has the content.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -17,7 +24,8 @@ use crate::route::{Route, RouteError};
 const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 impl Api {
-    /// Handles a request as far as the role of this replica allows it.
+    /// Handles a request if the role of this replica allows it, and waits until the standbys have copied its
+    /// changes.
     pub(super) async fn respond_as_replica(
         &self,
         client: &Client,
@@ -27,16 +35,19 @@ impl Api {
     ) -> ApiResult {
         let is_about_process =
             matches!(route, Route::Health | Route::Ready | Route::Metrics | Route::Replication);
-        let Some(replication) = self.replication.as_ref().filter(|_| !is_about_process) else {
-            return self.respond(client, route, parts, body).await;
+        let replication = match &self.replication {
+            Some(replication) if !is_about_process => replication,
+            _ => return self.respond(client, route, parts, body).await,
         };
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_upload = matches!(route, Route::Uploads(_) | Route::Upload(..));
+        // This guard postpones a planned change of the primary while a blob is transferred.
         let _transfer = (is_upload || matches!(route, Route::Blob(..))).then(|| replication.begin_transfer());
         if !replication.may_serve() && self.is_stored_for_member(client, &route, parts).await {
             return self.respond(client, route, parts, body).await;
         }
-        // The manifest of an image waits for its blobs, too.
+        // Uploads of blobs need no commit: the commit of the image's manifest covers all earlier changes,
+        // including its blobs.
         let must_commit = !is_read && !is_upload && !matches!(route, Route::Token | Route::Password);
         let epoch = replication.admit().await.map_err(|error| refuse(&error))?;
         let response = self.respond(client, route, parts, body).await?;
@@ -48,8 +59,10 @@ impl Api {
         Ok(response)
     }
 
-    /// Returns whether a request needs no lease, so that nodes can pull without controllers. Neither the
-    /// content of a digest nor the rights of a certificate depend on how old this store is.
+    /// Returns whether a member of the cluster requests, by digest and with only its certificate, content
+    /// that this store has. Such a request needs no lease, so that nodes can pull while the controllers are
+    /// down. This is safe even if the store is outdated: a digest always refers to the same content, and the
+    /// permissions of a certificate do not come from the store.
     async fn is_stored_for_member(&self, client: &Client, route: &Route, parts: &Parts) -> bool {
         if parts.method != Method::GET
             || client.certificate.is_none()
@@ -67,7 +80,8 @@ impl Api {
         }
     }
 
-    /// Answers a standby. The store has the key for tokens, so even admins may not read it.
+    /// Answers a standby that copies the store. Only registries may do so, not even admins, because the store
+    /// contains the key that signs tokens.
     pub(super) async fn answer_standby(&self, sender: &Sender, body: &mut Body) -> ApiResult {
         if !matches!(sender, Sender::Member { identity, .. } if identity.role == Role::Registry) {
             return Err(ApiError::new(Code::Denied, "only registries of the cluster may copy the store"));

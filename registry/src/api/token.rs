@@ -75,8 +75,8 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
     Ok(response)
 }
 
-/// Issues a password for the client's certificate. A password or token does not get one, because it could
-/// then renew itself.
+/// Issues a temporary password to a client with a certificate. A client that presents only a password or a
+/// token gets none, because it could otherwise extend its access forever.
 pub(super) async fn issue_password(access: &Access, client: &Client) -> ApiResult {
     let issued = access.issue_password(client.certificate.as_ref()).await;
     let (password, expires) = issued.map_err(convert_login_error)?;
@@ -129,9 +129,10 @@ pub(super) fn add_challenge(
     let base = url.trim_end_matches('/');
     let mut challenge = format!("Bearer realm=\"{base}/v2/token\",service=\"{SERVICE}\"");
     if let Permission::Use(action, repository) = needed {
-        let source = source.map(|source| Scope::format_needed(Action::Pull, source.as_str()));
-        let scopes = [Some(Scope::format_needed(action, repository)), source];
-        let scopes: Vec<_> = scopes.into_iter().flatten().collect();
+        let mut scopes = vec![Scope::format_needed(action, repository)];
+        if let Some(source) = source {
+            scopes.push(Scope::format_needed(Action::Pull, source.as_str()));
+        }
         challenge.push_str(&format!(",scope=\"{}\"", scopes.join(" ")));
     }
     error.with_header(WWW_AUTHENTICATE, &challenge)

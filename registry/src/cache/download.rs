@@ -145,7 +145,8 @@ impl Downloads {
                 DownloadError::Registry(error) => error.denies_image(),
                 _ => true,
             };
-            let Some(delay) = delays.next().filter(|_| !is_permanent) else {
+            let retry_delay = if is_permanent { None } else { delays.next() };
+            let Some(delay) = retry_delay else {
                 tracing::warn!(repository = %blob.repository, digest = %blob.digest, %error, "cannot download a blob");
                 writer.fail(error);
                 return;
@@ -198,7 +199,8 @@ impl Downloads {
     }
 
     async fn upload(&self, blob: &RemoteBlob, spool: Spool, size: u64) -> Result<(), StorageError> {
-        // The image may be private, so anonymous clients have no access to recorded repositories.
+        // The image may be private, so the repository must be recorded as cached before the blob is stored.
+        // Anonymous clients have no access to such repositories.
         records::add_repository(&self.storage, &blob.repository).await?;
         let upload = self.storage.start_upload(&blob.repository).await?;
         let chunk = Chunk { offset: None, length: Some(size) };

@@ -31,8 +31,8 @@ pub(super) enum CopyError {
 }
 
 impl CopyError {
-    /// Returns whether the other registry has answered that there is no such image. An existing copy is then
-    /// outdated.
+    /// Returns whether the other registry has answered that the image does not exist or may not be pulled. An
+    /// existing copy must then not be served.
     fn denies_image(&self) -> bool {
         matches!(self, CopyError::Registry(error) if error.denies_image())
     }
@@ -64,8 +64,8 @@ pub(super) struct ManifestCopies {
     client: RegistryClient,
     /// Time after which another registry is asked again for the manifest of a tag.
     tag_lifetime: Duration,
-    /// Locks by repository and reference. Clients that request the same manifest cause one request to its
-    /// registry, whose rate limit may count each one.
+    /// Locks by repository and reference, so that simultaneous requests for the same manifest cause only one
+    /// request to the other registry, which may have a rate limit.
     locks: KeyedLocks<(RepoName, String)>,
 }
 
@@ -80,8 +80,8 @@ impl ManifestCopies {
         let key = (manifest.repository.clone(), manifest.reference.to_string());
         let _lock = self.locks.lock(key).await;
         let now = SystemTime::now();
-        let known = records::find(&self.storage, manifest.repository, manifest.reference).await?;
-        let (digest, image) = match self.find_copy(manifest, known.clone()).await? {
+        let stored_record = records::find(&self.storage, manifest.repository, manifest.reference).await?;
+        let (digest, image) = match self.find_copy(manifest, stored_record.clone()).await? {
             Some((digest, image)) if image.is_current(self.tag_lifetime, now) => (digest, image),
             Some((digest, image)) => self.check_tag(manifest, digest, image, now).await?,
             None => {
@@ -90,19 +90,20 @@ impl ManifestCopies {
                 (digest, image.checked_at(now))
             }
         };
-        if let Err(error) = image.save_use(known.as_ref(), &self.storage, now).await {
+        if let Err(error) = image.save_use(stored_record.as_ref(), &self.storage, now).await {
             tracing::warn!(image = %manifest.image, %error, "cannot record the use of a cached image");
         }
         Ok(digest)
     }
 
-    /// Returns the stored manifest with its record. `known` is the record in the store, if there is one.
+    /// Returns the stored manifest with its record. `stored_record` is the record in the store, if there is
+    /// one.
     async fn find_copy(
         &self,
         manifest: &RemoteManifest<'_>,
-        known: Option<CachedImage>,
+        stored_record: Option<CachedImage>,
     ) -> Result<Option<(Digest, CachedImage)>, StorageError> {
-        let image = match (known, manifest.reference) {
+        let image = match (stored_record, manifest.reference) {
             (Some(image), _) => image,
             // The manifest may have been stored for a client that requested a tag. Its digest then has no
             // record yet.
@@ -119,8 +120,9 @@ impl ManifestCopies {
         }
     }
 
-    /// Asks the other registry which manifest a tag refers to now. `digest` and `image` belong to the
-    /// existing copy.
+    /// Asks the other registry which manifest a tag refers to now, and returns that manifest's digest with
+    /// the updated record. `digest` and `image` belong to the existing copy, which is returned if the other
+    /// registry is unavailable.
     async fn check_tag(
         &self,
         manifest: &RemoteManifest<'_>,
@@ -140,7 +142,8 @@ impl ManifestCopies {
             Err(error) if error.denies_image() => Err(error),
             Err(error) => {
                 tracing::warn!(image = %manifest.image, %error, "using an older copy of an image");
-                // Other clients do not wait for the registry until the copy's lifetime has passed again.
+                // The failed check is recorded too, so that the next clients do not wait for the unavailable
+                // registry until `tag_lifetime` has passed again.
                 Ok((digest, image.checked_at(now)))
             }
         }

@@ -1,6 +1,9 @@
-//! Keeps private images from nodes that do not have the cluster's login for their registry. Otherwise, every
-//! user of a node's Docker socket could pull them through the cache. An image is public if its registry also
-//! shows it without a login.
+//! Protects cached copies of private images from the users of a node's Docker socket.
+//!
+//! The cache pulls with the cluster's logins for other registries, and a node's certificate allows it to pull
+//! from the cache. Without a further check, every user of a node's Docker socket could therefore pull private
+//! images. So a node must prove that it has the cluster's login for the image's registry, unless the image is
+//! public: its registry also serves it without a login.
 
 use std::time::{Duration, SystemTime};
 
@@ -32,15 +35,16 @@ impl ImageCache {
         else {
             return Ok(());
         };
-        // Nodes can also read a copy by its name in this registry. The first test saves a request to the
-        // store for most images.
+        // Nodes can also request a copy directly by its repository in this registry, whose first component is
+        // a host name. Checking the form of the name first saves a request to the store for most other
+        // repositories.
         let may_be_host = prefix == "localhost" || prefix.contains(['.', '_']);
         if content.is_none() && !(may_be_host && self.has_cached(&local).await?) {
             return Ok(());
         }
         let has_login = match self.upstreams.find_cluster_login(prefix).await {
             ClusterLogin::Absent => return Ok(()),
-            // Digests are compared, so that the time reveals nothing about the right proof.
+            // Digests are compared instead of the texts, to prevent a timing attack on the proof.
             ClusterLogin::Present(login) => proof.is_some_and(|proof| {
                 Digest::of(proof.as_bytes()) == Digest::of(login.prove(path).as_bytes())
             }),
@@ -55,33 +59,36 @@ impl ImageCache {
         Err(ApiError::new(Code::Denied, message))
     }
 
-    /// Returns whether a repository is public. Clients request a manifest first, so the other registry is
-    /// only asked then. If it fails, its last answer counts.
+    /// Returns whether a repository is public. The result is recorded in the store for `tag_lifetime`. The
+    /// other registry is only asked when a manifest is requested, because clients request the manifest before
+    /// the blobs. If that registry is unavailable, its last answer is used.
     async fn is_public(
         &self,
         repository: &RepoName,
         content: Option<&RemoteContent>,
     ) -> Result<bool, StorageError> {
-        let checked = records::find_public(&self.storage, repository).await?;
+        let confirmed_at = records::find_public(&self.storage, repository).await?;
+        let was_public = confirmed_at.is_some();
         let now = SystemTime::now();
-        let is_current = |checked| now.duration_since(checked).is_ok_and(|age| age < self.tag_lifetime);
-        let Some(RemoteContent { image, item: Item::Manifest(_), .. }) =
-            content.filter(|_| !checked.is_some_and(is_current))
-        else {
-            return Ok(checked.is_some());
+        let is_recent = |time| now.duration_since(time).is_ok_and(|age| age < self.tag_lifetime);
+        if confirmed_at.is_some_and(is_recent) {
+            return Ok(true);
+        }
+        let Some(RemoteContent { image, item: Item::Manifest(_), .. }) = content else {
+            return Ok(was_public);
         };
-        let limit = if checked.is_some() { RECHECK_TIMEOUT } else { CHECK_TIMEOUT };
+        let limit = if was_public { RECHECK_TIMEOUT } else { CHECK_TIMEOUT };
         let is_public =
             match tokio::time::timeout(limit, self.upstreams.client().resolve_without_mirrors(image, None))
                 .await
             {
                 Ok(Ok(_)) => true,
-                // A missing tag says nothing about the others.
+                // A missing tag says nothing about the repository, so the record stays as it is.
                 Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
                 Ok(Err(error)) if error.denies_image() => false,
-                _ => checked.is_some(),
+                _ => was_public,
             };
-        if is_public || checked.is_some() {
+        if is_public || was_public {
             records::set_public(&self.storage, repository, is_public.then_some(now)).await?;
         }
         Ok(is_public)

@@ -61,17 +61,18 @@ impl CachedImage {
         CachedImage { checked: to_seconds(now), ..self }
     }
 
-    /// Records that the image is used. `known` is the record in the store.
+    /// Records that the image is used now. Writes nothing if the result equals `stored_record`, the record
+    /// that is in the store.
     pub(super) async fn save_use(
         mut self,
-        known: Option<&CachedImage>,
+        stored_record: Option<&CachedImage>,
         storage: &Storage,
         now: SystemTime,
     ) -> Result<(), StorageError> {
         if to_seconds(now).saturating_sub(self.used) >= USE_PRECISION.as_secs() {
             self.used = to_seconds(now);
         }
-        if known == Some(&self) {
+        if stored_record == Some(&self) {
             return Ok(());
         }
         let name = record_name(&[&self.repository, &self.reference]);

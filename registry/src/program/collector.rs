@@ -1,4 +1,8 @@
-//! Garbage collection: on the command line, and at intervals while the registry is running.
+//! Starts garbage collections: for `wharf-registry gc`, and at intervals while the registry is running.
+//!
+//! A collection must keep immutable tags, and the images that the cluster's services use. `wharf-registry gc`
+//! is a separate process without the arguments of the serving registry. That registry therefore writes its
+//! patterns of immutable tags and the ID of its cluster to the store, where every collection reads them.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -60,15 +64,15 @@ pub(crate) async fn store_cluster(
     location: &Location,
     cluster: Option<&Cluster>,
 ) -> Result<()> {
-    let own = cluster.map(cluster_record_name);
-    if let Some(name) = &own {
+    let own_cluster = cluster.map(cluster_record_name);
+    if let Some(name) = &own_cluster {
         storage.create_record(CLUSTERS, name, Bytes::new()).await?;
     }
     // Only one registry can serve a directory. If there are records of other clusters, it has left those
     // clusters.
     if matches!(location, Location::Directory(_)) {
         for (name, _) in storage.records(CLUSTERS).await? {
-            if Some(&name) != own.as_ref() {
+            if Some(&name) != own_cluster.as_ref() {
                 storage.remove_record(CLUSTERS, &name).await?;
             }
         }
@@ -85,9 +89,9 @@ fn cluster_record_name(cluster: &Cluster) -> String {
 /// Fails if services of a cluster may use images of the store, and this process is no member of that cluster,
 /// so it cannot ask the controllers which images are in use.
 async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<()> {
-    let own = cluster.map(cluster_record_name);
+    let own_cluster = cluster.map(cluster_record_name);
     let clusters = storage.records(CLUSTERS).await?;
-    if let Some((other, _)) = clusters.into_iter().find(|(name, _)| Some(name) != own.as_ref()) {
+    if let Some((other, _)) = clusters.into_iter().find(|(name, _)| Some(name) != own_cluster.as_ref()) {
         bail!(
             "nothing was deleted, because services of the cluster {other} may use images of this store: use the \
              --data-dir of a registry that has joined this cluster. If the cluster does not exist any more, delete the \
@@ -125,7 +129,7 @@ pub(crate) async fn run_at_intervals(
     let dry_run = false;
     tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
     loop {
-        // A standby copies the deletions of its primary.
+        // Only the primary collects garbage. A standby copies the primary's deletions.
         while replication.as_ref().is_some_and(|replication| !replication.may_serve()) {
             tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
         }

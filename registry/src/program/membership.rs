@@ -40,7 +40,7 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     }
     // With an expired certificate, the registry has to join again.
     let has_expired = stored.as_ref().is_some_and(|stored| stored.is_expired(SystemTime::now()));
-    let usable = stored.filter(|_| !has_expired);
+    let usable = if has_expired { None } else { stored };
     let credentials = match (usable, token) {
         (Some(credentials), _) => {
             // Clients see the certificate of --tls-cert instead.

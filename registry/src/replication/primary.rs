@@ -1,4 +1,14 @@
-//! The primary's side: admits clients, waits until standbys have a write, and answers standbys.
+//! The primary's side of replication. Standbys poll the primary; it never connects to them.
+//!
+//! * `admit` runs before a client's request. The primary may only serve while it holds a lease, which
+//!   guarantees that no other replica serves. The leader's responses and the standbys' heartbeats renew the
+//!   lease.
+//! * `commit` runs after a write, and waits until every standby that could take over has copied it.
+//! * `answer_standby` serves the standbys' queries, from which the primary also learns how far they have
+//!   copied.
+//!
+//! A *position* is the number of changes that this process has made to the store. An *epoch* is the period of
+//! one primary: a request fails if the epoch changes while it runs. The decisions are made by [`Primary`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +25,13 @@ use super::{Replication, Role};
 
 /// Longest wait for a lease. It covers the election of a leader, and the delay of a new primary.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait until the standbys have a write, and then until the leader has recorded that they are behind.
-/// Clients wait 30 seconds for a response.
+/// Longest wait until the standbys have copied a write. Together with `COMMIT_TIMEOUT`, it is below the 30
+/// seconds for which clients wait for a response.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longest wait, after `COPY_TIMEOUT`, until the leader has recorded that the slow standbys are no longer in
+/// sync.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Longest wait for a change.
+/// Longest time for which a standby's query for changes is held open while nothing changes (long polling).
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of checks for conditions that come true without a notification.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,6 +41,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 impl Replication {
     /// Waits until this replica may serve a client, and returns the epoch.
     pub(crate) async fn admit(&self) -> Result<u64> {
+        // `None` means that it is not decided yet.
         let check = || match &*self.role.lock() {
             Role::Primary(primary) => primary.may_serve(self.now()).then(|| Ok(primary.roles().epoch)),
             Role::Other(address) => Some(Err(anyhow!(
@@ -48,14 +61,17 @@ impl Replication {
         matches!(&*self.role.lock(), Role::Primary(primary) if primary.may_serve(self.now()))
     }
 
-    /// Delays a planned change of the primary while the result exists, and for some seconds after this call.
+    /// Marks this replica as busy with the transfer of a blob, until `IDLE_AFTER` after the returned guard is
+    /// dropped. The leader makes no planned change of the primary during that time.
     pub(crate) fn begin_transfer(&self) -> Arc<Mutex<Duration>> {
         *self.last_transfer.lock() = self.now();
         Arc::clone(&self.last_transfer)
     }
 
+    /// Returns whether no client has transferred a blob for `IDLE_AFTER`.
     pub(super) fn is_idle(&self) -> bool {
         let mut last = self.last_transfer.lock();
+        // Every further reference is the guard of a running transfer.
         if Arc::strong_count(&self.last_transfer) > 1 {
             *last = self.now();
         }
@@ -65,17 +81,24 @@ impl Replication {
     /// Waits until all changes so far survive a failover. `epoch` is the result of [`Self::admit`].
     pub(crate) async fn commit(&self, epoch: u64) -> Result<()> {
         let position = self.storage.position();
+        // Count the write on the disk. Replicas compare these numbers to detect a disk that was restored from
+        // an older copy.
         if self.use_primary(epoch, |primary| primary.roles().is_replicated)? {
             let mut record = self.record.lock().await;
             let writes = record.writes.max(count_writes_before(epoch)).saturating_add(1);
             record.set_writes(writes, &self.storage).await;
             self.changed.notify_waiters();
         }
-        let check =
-            || self.use_primary(epoch, |primary| primary.acknowledge(position).then_some(())).transpose();
+        let check = || match self.use_primary(epoch, |primary| primary.acknowledge(position)) {
+            Ok(true) => Some(Ok(())),
+            Ok(false) => None,
+            Err(error) => Some(Err(error)),
+        };
         if let Some(committed) = self.wait_for(COPY_TIMEOUT, check).await {
             return committed;
         }
+        // Give up on the slow standbys. The write is safe as soon as the leader has recorded that they are
+        // out of sync, because they can then no longer take over.
         self.use_primary(epoch, |primary| primary.mark_overdue(position))?;
         let committed = self.wait_for(COMMIT_TIMEOUT, check).await;
         committed.unwrap_or_else(|| {
@@ -83,7 +106,8 @@ impl Replication {
         })
     }
 
-    /// Slows an upload down to the pace of the standbys, so that its manifest does not wait for all blobs.
+    /// Waits until the standbys have copied an uploaded blob, but never fails. This slows a push down to the
+    /// pace of the standbys, so that the commit of its manifest does not have to wait for all blobs at once.
     pub(crate) async fn wait_for_standbys(&self, epoch: u64) {
         let position = self.storage.position();
         self.changed.notify_waiters();
@@ -98,6 +122,8 @@ impl Replication {
         let is_known = self.use_primary(epoch, |primary| primary.roles().standbys.contains(&standby))?;
         ensure!(is_known, "the leader has not announced this standby yet");
         match query {
+            // The standby echoes the time in the previous response. This proves that it still followed this
+            // primary at that time, which extends the lease.
             Query::Heartbeat { received } => {
                 if let Some((_, sent)) =
                     received.filter(|(run, sent)| *run == self.run && *sent <= self.now())
@@ -107,13 +133,16 @@ impl Replication {
                 Ok(serde_json::to_vec(&(&self.run, self.now()))?)
             }
             Query::Changes { copied } => {
+                // A cursor from an earlier process of the primary is meaningless. Without a cursor, the
+                // response has no paths, and the standby compares all objects.
                 let copied = copied.filter(|cursor| cursor.run == self.run);
                 if let Some(Cursor { position, .. }) = copied {
                     self.use_primary(epoch, |primary| primary.record_copy(&standby, position))?;
                     self.changed.notify_waiters();
                     self.wait_for(POLL_TIMEOUT, || (self.storage.position() != position).then_some(())).await;
                 }
-                // The paths are read last, so that they include everything that the cursor stands for.
+                // The paths are read after the cursor, so that they include every change up to the cursor's
+                // position.
                 let writes = self.record.lock().await.writes;
                 let cursor = Cursor { run: self.run.clone(), position: self.storage.position(), writes };
                 let paths = copied.and_then(|copied| self.storage.list_changes(copied.position));
@@ -129,6 +158,7 @@ impl Replication {
         }
     }
 
+    /// Calls `action` with the primary's state. Fails if this replica is not the primary of `epoch`.
     fn use_primary<T>(&self, epoch: u64, action: impl FnOnce(&mut Primary) -> T) -> Result<T> {
         match &mut *self.role.lock() {
             Role::Primary(primary) if primary.roles().epoch == epoch => Ok(action(primary)),
@@ -136,6 +166,8 @@ impl Replication {
         }
     }
 
+    /// Calls `check` repeatedly until it returns a value. Returns `None` if it has none after the time
+    /// `limit`.
     async fn wait_for<T>(&self, limit: Duration, check: impl Fn() -> Option<T>) -> Option<T> {
         let deadline = Instant::now() + limit;
         while Instant::now() < deadline {

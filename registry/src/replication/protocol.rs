@@ -1,4 +1,10 @@
-//! Requests of a standby to its primary, and their responses.
+//! Messages between a standby of the registry and its primary. The standby sends each [`Request`] as JSON in
+//! an HTTP POST.
+//!
+//! To stay up to date, a standby repeats [`Query::Changes`], which returns the paths of changed objects, and
+//! downloads these objects with [`Query::Part`]. If the primary cannot list the changes, the standby compares
+//! all objects with [`Query::Versions`]. In parallel, it sends [`Query::Heartbeat`] to renew the primary's
+//! lease.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,7 +22,10 @@ pub(super) const PAGE_OBJECTS: usize = 20_000;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
+    /// Sender.
     pub(super) standby: RegistryReplica,
+    /// Number of changes of the primary, as known to the standby. The primary rejects requests for another
+    /// epoch than its own.
     pub(super) epoch: u64,
     pub(super) query: Query,
 }
@@ -26,9 +35,12 @@ pub(super) struct Request {
 pub(super) enum Query {
     /// Confirms that the standby has stored everything up to a cursor, and asks for the next [`Changes`].
     Changes { copied: Option<Cursor> },
-    /// Renews the lease with the run and the time in the previous response, and asks for the present ones.
+    /// Renews the primary's lease. The response is the ID of the primary's process and the time on its clock.
+    /// `received` echoes the previous response, which proves that the standby still followed the primary at
+    /// that time.
     Heartbeat { received: Option<(String, Duration)> },
-    /// Asks for a page of paths with their versions.
+    /// Asks for the next [`PAGE_OBJECTS`] paths after the path `after`, each with a text that changes when
+    /// the object changes.
     Versions { after: String },
     /// Asks for a part of an object, in the form of [`encode_part`].
     Part { path: String, offset: u64 },
@@ -37,25 +49,36 @@ pub(super) enum Query {
 /// State of the primary's store at one moment.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Cursor {
+    /// Random ID of the primary's process. `position` is only valid for this process.
     pub(super) run: String,
+    /// Number of changes that this process has made to the store.
     pub(super) position: u64,
+    /// Number of the last write, which is kept across restarts. It reveals a disk that was restored from an
+    /// older copy.
     pub(super) writes: u64,
 }
 
+/// Response to [`Query::Changes`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Changes {
+    /// State that the standby has reached when it has copied `paths`.
     pub(super) cursor: Cursor,
-    /// `None` if the standby has to compare all objects.
+    /// Objects that have changed since the cursor in the query. `None` if they are unknown, so that the
+    /// standby has to compare all objects.
     pub(super) paths: Option<BTreeSet<String>>,
 }
 
-/// Returns the time in nanoseconds followed by the bytes. A missing object has the time 0.
+/// Encodes the response to [`Query::Part`]: the object's modification time as 8 bytes (nanoseconds since
+/// 1970, big-endian), followed by the data. The time 0 means that the object does not exist.
 pub(super) fn encode_part(part: Option<Part>) -> Vec<u8> {
     let Some(Part { modified, bytes }) = part else { return 0_u64.to_be_bytes().to_vec() };
     let time = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    [&u64::try_from(time).unwrap_or(u64::MAX).max(1).to_be_bytes()[..], &bytes[..]].concat()
+    // An existing object must not have the time 0.
+    let time = u64::try_from(time).unwrap_or(u64::MAX).max(1);
+    [&time.to_be_bytes()[..], &bytes[..]].concat()
 }
 
+/// Reverses [`encode_part`].
 pub(super) fn decode_part(body: &Bytes) -> Result<Option<Part>> {
     let time = u64::from_be_bytes(*body.first_chunk().context("the response is too short")?);
     let modified = UNIX_EPOCH + Duration::from_nanos(time);

@@ -1,4 +1,9 @@
-//! The id and the last role of a replica. They are in the store, so that they are lost and restored with it.
+//! The persistent state of a registry's replica: the ID of its store, its last role, and the number of its
+//! last write.
+//!
+//! The file is inside the store's directory, so it always describes the images next to it: an empty disk gets
+//! a new ID, and a disk that was restored from a backup reports an old write number. The cluster's leader
+//! uses both to choose a primary that has all images.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -10,14 +15,16 @@ use crate::{Cluster, Storage};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
+    /// ID of the cluster that the replica is a member of.
     pub(super) cluster: String,
-    /// Id of the store.
+    /// Random ID of the store.
     pub(super) store: String,
     /// Name of the registry to which the roles belong. Empty until a leader has accepted this store.
     pub(super) host: String,
-    /// Last roles that have included this store.
+    /// Last assignment of roles in which this store was the primary or a standby.
     pub(super) roles: Option<RegistryRoles>,
-    /// Number of the last write in the store. It shows that a disk was set back.
+    /// Number of the last write in the store. A lower number than on another replica shows that this store is
+    /// outdated.
     pub(super) writes: u64,
 }
 
@@ -48,19 +55,22 @@ impl Record {
         tokio::task::spawn_blocking(write).await?
     }
 
-    /// Stores the number of writes. A full disk must not prevent deletions, and a number that is too low
-    /// costs at most a failover.
+    /// Sets and saves the number of the last write. A failure is only logged: a full disk must not prevent
+    /// deletions, and a number that is too low causes at most an unnecessary failover.
     pub(super) async fn set_writes(&mut self, writes: u64, storage: &Storage) {
-        if std::mem::replace(&mut self.writes, writes) != writes
-            && let Err(error) = self.save(storage).await
-        {
+        if self.writes == writes {
+            return;
+        }
+        self.writes = writes;
+        if let Err(error) = self.save(storage).await {
             tracing::warn!("{error:#}");
         }
     }
 }
 
-/// Returns the number after which the writes of an epoch begin. They outrank the unacknowledged writes of a
-/// former primary.
+/// Returns the number after which the writes of an epoch (the period of one primary) are counted. Each epoch
+/// has its own range of 2^32 numbers, so the writes of a new primary have higher numbers than any
+/// unacknowledged writes of the former primary.
 pub(super) fn count_writes_before(epoch: u64) -> u64 {
     epoch.saturating_mul(1 << 32)
 }

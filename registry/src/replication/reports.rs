@@ -1,4 +1,9 @@
-//! Reports the state of this replica to the leader, and takes the role in its response.
+//! Reports the state of this registry replica to the cluster's leader every second, and applies the response.
+//!
+//! The response contains the *roles*: which replica is the primary, which replicas are standbys, and the
+//! epoch, which counts the changes of the primary. The replica saves the roles on its disk before it acts on
+//! them. A standby then copies the primary (see `standby`). For the primary, each response renews its lease,
+//! without which it may not serve. The lease is counted from the time when the report was sent.
 
 use std::time::Duration;
 
@@ -9,25 +14,29 @@ use wharf_cluster::registry_roles::Primary;
 use wharf_identity::Connected;
 use wharf_proto::v1::ReportReplicaRequest;
 
-use super::{Record, Replication, Role, is_empty};
+use super::{FollowedPrimary, Record, Replication, Role, is_empty};
 use crate::cluster::report_replica;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replication {
-    /// Asks for the role before the first client is served: this disk may be older than the first standby.
+    /// Asks for the role before the first client is served. A store that believes it has no standbys may have
+    /// been restored from a backup that was made before the first standby joined.
     pub(crate) async fn report_at_start(&self) {
         // The following reports log the error.
         let _ = timeout(START_TIMEOUT, self.report(&mut None)).await;
     }
 
+    /// Reports forever. An error that repeats is logged only once.
     pub(super) async fn report_at_intervals(&self) {
         let mut connection = None;
         let mut last_error = None;
         loop {
             let error = self.report(&mut connection).await.err().map(|error| format!("{error:#}"));
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            if error != last_error
+                && let Some(error) = &error
+            {
                 tracing::warn!("cannot get a role in registry {}: {error}", self.host);
             }
             last_error = error;
@@ -36,26 +45,29 @@ impl Replication {
         }
     }
 
+    /// Sends one report, and applies the roles in the response.
     async fn report(&self, connection: &mut Option<Connected>) -> Result<()> {
-        let asked = self.now();
+        let sent_at = self.now();
         let request = self.create_report().await?;
         let Some(roles) = report_replica(&self.cluster.dialer, connection, request).await? else {
-            return self.continue_alone(asked).await;
+            return self.continue_alone(sent_at).await;
         };
         let roles = RegistryRoles::try_from(roles)?;
         let is_listed = roles.replicas().any(|replica| *replica == self.replica);
+        // Stop serving at once, even if the roles cannot be saved.
         if roles.primary != self.replica {
             *self.role.lock() = Role::Other(roles.primary.address.clone());
         }
         if is_listed && let Err(error) = self.store_roles(&roles).await {
+            // After a change of the primary, a replica that cannot save its role must not serve.
             if roles.epoch > 0 {
                 *self.role.lock() = Role::Other(roles.primary.address.clone());
             }
             return Err(error);
         }
-        let followed =
-            roles.standbys.contains(&self.replica).then(|| (roles.primary.address.clone(), roles.epoch));
-        self.followed.send_if_modified(|current| std::mem::replace(current, followed.clone()) != followed);
+        self.set_followed_primary(&roles);
+        // A store of the same lineage is a copy of the primary's store, possibly an old one. Any other store
+        // may have the only copy of an image.
         let is_copy =
             self.record.lock().await.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage);
         ensure!(
@@ -64,19 +76,34 @@ impl Replication {
              stop wharf-registry, move the directory `store` out of its data directory, and start it again"
         );
         if roles.primary == self.replica {
-            self.lead(roles, asked);
+            self.act_as_primary(roles, sent_at);
         }
         Ok(())
     }
 
+    /// Starts, redirects or stops the copying in `follow_primaries`, if the roles require a change.
+    fn set_followed_primary(&self, roles: &RegistryRoles) {
+        let is_standby = roles.standbys.contains(&self.replica);
+        let followed = is_standby
+            .then(|| FollowedPrimary { address: roles.primary.address.clone(), epoch: roles.epoch });
+        self.followed.send_if_modified(|current| {
+            let is_changed = *current != followed;
+            *current = followed;
+            is_changed
+        });
+    }
+
     async fn create_report(&self) -> Result<ReportReplicaRequest> {
+        // Fails if the store has disappeared, which must not be reported as an empty store.
         self.storage.find_replica_file()?;
         let is_empty = is_empty(&self.storage).await?;
         let record = self.record.lock().await.clone();
+        // The saved roles belong to another registry if the name has changed since.
+        let saved_roles = if record.host == self.host { record.roles } else { None };
         let mut request = ReportReplicaRequest {
             host: self.host.clone(),
             replica: Some(self.replica.clone().into()),
-            roles: record.roles.filter(|_| record.host == self.host).map(Into::into),
+            roles: saved_roles.map(Into::into),
             writes: record.writes,
             is_empty,
             is_idle: self.is_idle(),
@@ -84,7 +111,7 @@ impl Replication {
         };
         match &mut *self.role.lock() {
             Role::Primary(primary) => {
-                // Roles from the leader have a version.
+                // Version 0 means that the leader has not sent any roles to this process yet.
                 request.is_starting = primary.roles().version == 0;
                 request.in_sync = primary.propose_in_sync(self.now()).into_iter().map(Into::into).collect();
             }
@@ -94,6 +121,7 @@ impl Replication {
         Ok(request)
     }
 
+    /// Saves the roles on the disk if they have changed.
     async fn store_roles(&self, roles: &RegistryRoles) -> Result<()> {
         let mut record = self.record.lock().await;
         let next = Record { host: self.host.clone(), roles: Some(roles.clone()), ..record.clone() };
@@ -102,7 +130,8 @@ impl Replication {
         }
         let find_epoch = |roles: &RegistryRoles| roles.is_replicated.then_some(roles.epoch);
         match next.save(&self.storage).await {
-            // A registry with a full disk goes on in the role that it has stored.
+            // Within the epoch that is already saved, a failure is tolerated, so that a registry with a full
+            // disk keeps working.
             Err(error) if record.roles.as_ref().and_then(find_epoch) == find_epoch(roles) => {
                 tracing::warn!("{error:#}");
             }
@@ -112,11 +141,15 @@ impl Replication {
         Ok(())
     }
 
-    /// Handles a cluster that has no roles for this registry. Then no standby takes over.
-    async fn continue_alone(&self, asked: Duration) -> Result<()> {
-        let known = self.record.lock().await.roles.clone().filter(|roles| roles.is_replicated);
-        let is_primary =
-            known.as_ref().map_or(self.host == self.replica.address, |roles| roles.primary == self.replica);
+    /// Handles a response without roles, in which case no standby can take over. Continues as a primary
+    /// without standbys if this replica was the last primary, or has the registry's own address. Fails
+    /// otherwise.
+    async fn continue_alone(&self, sent_at: Duration) -> Result<()> {
+        let saved_roles = self.record.lock().await.roles.clone().filter(|roles| roles.is_replicated);
+        let is_primary = match &saved_roles {
+            Some(roles) => roles.primary == self.replica,
+            None => self.host == self.replica.address,
+        };
         ensure!(
             is_primary,
             "the cluster knows no primary of this name: compare --standby-for with wharf registry ls"
@@ -126,20 +159,22 @@ impl Replication {
             record.host.clone_from(&self.host);
             record.save(&self.storage).await?;
         }
-        self.lead(
-            RegistryRoles { epoch: known.map_or(0, |roles| roles.epoch), ..RegistryRoles::default() },
-            asked,
+        self.act_as_primary(
+            RegistryRoles { epoch: saved_roles.map_or(0, |roles| roles.epoch), ..RegistryRoles::default() },
+            sent_at,
         );
         Ok(())
     }
 
-    fn lead(&self, roles: RegistryRoles, asked: Duration) {
+    /// Becomes the primary of the roles' epoch, unless this replica is that already, and renews the lease
+    /// from the time `sent_at`.
+    fn act_as_primary(&self, roles: RegistryRoles, sent_at: Duration) {
         match &mut *self.role.lock() {
-            Role::Primary(primary) if primary.roles().epoch == roles.epoch => primary.confirm(roles, asked),
+            Role::Primary(primary) if primary.roles().epoch == roles.epoch => primary.confirm(roles, sent_at),
             role => {
                 tracing::info!(registry = self.host, epoch = roles.epoch, "this replica is the primary");
                 let mut primary = Box::new(Primary::new(roles.clone(), self.now()));
-                primary.confirm(roles, asked);
+                primary.confirm(roles, sent_at);
                 *role = Role::Primary(primary);
             }
         }

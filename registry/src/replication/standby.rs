@@ -1,4 +1,10 @@
-//! The standby's side: asks the primary for its changes, and copies them.
+//! The standby's side of replication: keeps the local store equal to the primary's.
+//!
+//! Two loops run in parallel. One asks the primary for the objects that have changed since the last query,
+//! and copies them; each query also confirms to the primary how far the standby has copied. If the list of
+//! changes may be incomplete, the standby compares all objects instead. The other loop sends heartbeats,
+//! which renew the primary's lease while the cluster's leader is unreachable. Both loops restart when the
+//! leader announces another primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,25 +17,29 @@ use http::Method;
 use wharf_image::RegistryOptions;
 use wharf_image::registry::RegistryClient;
 
-use super::Replication;
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, REPLICATION_PATH, Request, decode_part};
 use super::record::count_writes_before;
+use super::{FollowedPrimary, Replication};
 use crate::cluster::client_identity;
 use crate::storage::{Original, Part};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
-/// Interval of comparisons of all objects. They find the changes of commands such as `wharf-registry gc`.
+/// Interval between comparisons of all objects. They find changes that other processes, such as
+/// `wharf-registry gc`, have made, which the primary's list of changes lacks.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 impl Replication {
+    /// Copies the current primary whenever this replica is a standby. Never returns.
     pub(super) async fn follow_primaries(&self) {
         let mut followed = self.followed.subscribe();
         loop {
             let primary = followed.borrow_and_update().clone();
             let follow = async {
-                let Some((address, epoch)) = primary else { return std::future::pending().await };
+                let Some(FollowedPrimary { address, epoch }) = primary else {
+                    return std::future::pending().await;
+                };
                 tracing::info!(registry = self.host, primary = address, epoch, "this replica is a standby");
                 let identity = Some(client_identity(&self.cluster.credentials.get()));
                 let client = RegistryClient::new(RegistryOptions { identity, ..RegistryOptions::default() });
@@ -39,6 +49,7 @@ impl Replication {
                     () = standby.clone().run() => {}
                     () = standby.send_heartbeats() => {}
                 }
+                // Copying has stopped because the primary is outdated. Wait for another primary.
                 std::future::pending::<()>().await;
             };
             tokio::select! {
@@ -57,21 +68,32 @@ impl Replication {
 )]
 struct PrimaryIsOlder;
 
-/// Progress in one epoch.
+/// State of the copying from one primary.
 #[derive(Clone)]
 struct Standby<'a> {
+    /// This replica.
     own: &'a Replication,
     client: RegistryClient,
     /// Address of the primary.
     address: String,
     epoch: u64,
+    /// State of the primary's store up to which everything is copied; `None` at first.
     copied: Option<Cursor>,
-    /// Time of the last comparison, and the position of the own store before it.
-    compared: Option<(Instant, u64)>,
+    /// Last comparison of all objects.
+    compared: Option<Comparison>,
+}
+
+/// Comparison of all objects with the primary.
+#[derive(Clone, Copy)]
+struct Comparison {
+    finished_at: Instant,
+    /// Number of local changes before the comparison. Copies from the primary are not counted.
+    local_position: u64,
 }
 
 impl Standby<'_> {
-    /// Copies changes. Returns if that would delete newer images.
+    /// Copies changes, and retries after errors. Returns only if the primary's store is older than this one,
+    /// because copying would then delete newer images.
     async fn run(mut self) {
         let mut delay = MIN_RETRY_DELAY;
         loop {
@@ -91,38 +113,45 @@ impl Standby<'_> {
     async fn send_heartbeats(&self) {
         let mut received = None;
         loop {
-            // The copying logs why the primary does not respond.
+            // Errors are ignored here, because `run` logs why the primary does not respond.
             let response = self.ask(Query::Heartbeat { received }).await;
             received = response.ok().and_then(|body| serde_json::from_slice(&body).ok());
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
+    /// Waits for the next changes of the primary, and copies them.
     async fn copy_changes(&mut self) -> Result<()> {
         let Replication { storage, cluster, record, .. } = self.own;
+        // Fails if the local store has disappeared.
         storage.find_replica_file()?;
         // The certificate may have been renewed.
         self.client.replace_identity(&client_identity(&cluster.credentials.get()))?;
         let response = self.ask(Query::Changes { copied: self.copied.clone() }).await?;
         let Changes { cursor, paths } = serde_json::from_slice(&response)?;
         let writes = record.lock().await.writes;
+        // Only writes of the present epoch show that the primary is outdated. Additional writes of earlier
+        // epochs were never acknowledged.
         ensure!(writes <= cursor.writes.max(count_writes_before(self.epoch)), PrimaryIsOlder);
-        // Requests from this replica's time as the primary can still have changed its store.
-        let position = storage.position();
-        let is_unchanged =
-            self.compared.is_some_and(|(time, known)| known == position && time.elapsed() < COMPARE_INTERVAL);
-        let must_compare = paths.is_none() || !is_unchanged;
+        // If this replica was the primary before, requests from that time can still change the local store.
+        // Only a comparison of all objects undoes such changes.
+        let local_position = storage.position();
+        let is_comparison_current = self.compared.is_some_and(|last| {
+            last.local_position == local_position && last.finished_at.elapsed() < COMPARE_INTERVAL
+        });
+        let must_compare = paths.is_none() || !is_comparison_current;
         storage.copy_objects(self, paths.unwrap_or_default()).await?;
         if must_compare {
             let differences = self.list_differences().await?;
             storage.copy_objects(self, differences).await?;
-            self.compared = Some((Instant::now(), position));
+            self.compared = Some(Comparison { finished_at: Instant::now(), local_position });
         }
         record.lock().await.set_writes(cursor.writes, storage).await;
         self.copied = Some(cursor);
         Ok(())
     }
 
+    /// Returns the paths of all objects that differ between the two stores, or exist in only one of them.
     async fn list_differences(&self) -> Result<BTreeSet<String>> {
         let mut own = self.own.storage.list_versions().await?;
         let mut differences = BTreeSet::new();
@@ -130,6 +159,7 @@ impl Standby<'_> {
         while let Some(after) = next {
             let page: BTreeMap<String, String> =
                 serde_json::from_slice(&self.ask(Query::Versions { after }).await?)?;
+            // Only a full page can be followed by another page.
             next = page.keys().nth(PAGE_OBJECTS - 1).cloned();
             for (path, version) in page {
                 if own.remove(&path) != Some(version) {

@@ -1,4 +1,5 @@
-//! Blobs: content by digest, and the repositories that contain it.
+//! Reads, mounts and deletes blobs. A repository contains only a link to a blob's content, which all
+//! repositories with this blob share (see `links`).
 
 use std::io::SeekFrom;
 use std::ops::Range;
@@ -75,7 +76,8 @@ impl Storage {
         digest: &Digest,
     ) -> Result<bool, StorageError> {
         let Some(content) = self.find_blob(from, digest).await? else { return Ok(false) };
-        // The list of objects to sync first is empty, because content with a link is synced already.
+        // No objects have to be synced before the new link: the content has a link in `from`, so it is on the
+        // disk already.
         Ok(self.link_blob(to, digest, &content, &[], DeadLink::Keep).await?.is_some())
     }
 

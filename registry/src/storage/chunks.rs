@@ -1,11 +1,12 @@
-//! Records of unfinished uploads. An upload is a list of chunks. For each chunk there is a small object that
-//! is named after its offset and refers to its content. Several chunks can share one content, see
-//! `partial_uploads.rs`.
+//! Records of unfinished uploads. An upload is a list of chunks. For each chunk, a small object, the chunk's
+//! record, is named after the chunk's offset and refers to the *content*: the object with its bytes. Several
+//! chunks can share one content, see `partial_uploads.rs`.
 //!
-//! These objects are only created, never replaced, so parallel requests for one upload cannot mix their data.
-//! An upload is closed by such an object at its end. The request that creates it decides what happens to the
-//! content: only the content of a finished upload can become a blob, and only the content of a removed upload
-//! can be deleted at once.
+//! Records are only created, never replaced. Of two parallel requests that write at the same offset, only one
+//! succeeds, so they cannot mix their data. In the same way, an upload is closed by creating a record at its
+//! end offset, with the text `finished` or `removed`. This decides a race between finishing and cancelling:
+//! only the content of a finished upload can become a blob, and only the content of a removed upload can be
+//! deleted at once.
 
 use std::fmt;
 
@@ -65,6 +66,8 @@ pub(super) struct StoredChunk {
 }
 
 impl StoredChunk {
+    /// Returns the text of the chunk's record: `CONTENT SIZE DIGEST`, followed by `preceding` unless that is
+    /// 0.
     fn format(&self) -> String {
         let StoredChunk { content, preceding, size, digest } = self;
         let text = format!("{} {size} {digest}", layout::format_link(content));
@@ -155,10 +158,12 @@ impl Storage {
     ) -> Result<bool, StorageError> {
         let path = layout::upload_chunk(id, upload.size);
         let text = chunk.format();
-        Ok(self.objects.create_unsynced(&path, text.clone()).await?
-            // The S3 client repeats a request without a response, and then finds the object that it has
-            // created.
-            || self.objects.get_text(&path).await?.is_some_and(|existing| existing == text))
+        if self.objects.create_unsynced(&path, text.clone()).await? {
+            return Ok(true);
+        }
+        // The record may be this request's own: the S3 client retries after a lost response, and then finds
+        // the object that its first attempt has created.
+        Ok(self.objects.get_text(&path).await?.is_some_and(|existing| existing == text))
     }
 
     /// Closes an upload whose content becomes a blob. Returns the path of the object that closes it, or

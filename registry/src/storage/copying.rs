@@ -1,8 +1,11 @@
-//! Makes a store in a directory equal to another store, which changes meanwhile.
+//! Copies objects from the primary's store to the store of a standby, while the primary keeps changing. Both
+//! stores are directories. The primary calls `list_versions` and `read_part`; the standby calls
+//! `copy_objects`.
 //!
-//! An object is written after everything that it refers to, so the copy is usable at any moment. Content is
-//! copied only for a link: until then it can grow, and only the link tells its digest. Objects keep their
-//! times, on which retention and garbage collection depend.
+//! Objects refer to each other: tag → manifest → link → content (the bytes of a blob). An object is written
+//! after everything that it refers to, so the copy is usable at any moment. Content is only copied when a
+//! link to it is copied: until then an upload can still append to it, and only the link's name contains the
+//! digest to verify. Objects keep their modification times, on which retention and garbage collection depend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -27,8 +30,13 @@ use crate::manifest::Manifest;
 
 /// Largest part of an object. Only content has several parts.
 const PART_BYTES: usize = 8 << 20;
-/// Depth up to which references are followed. Deeper manifests are copied for their own changes.
+/// Depth up to which references are followed. A manifest that is nested more deeply is still copied, when its
+/// own path is in the list of changes.
 const MAX_DEPTH: usize = 16;
+
+/// Offset beyond the end of every object. Reading there transfers no data, and only shows whether the object
+/// exists.
+const PAST_THE_END: u64 = u64::MAX;
 
 /// Part of an object.
 #[derive(PartialEq, Eq)]
@@ -37,15 +45,16 @@ pub(crate) struct Part {
     pub(crate) bytes: Bytes,
 }
 
-/// Store that is copied.
+/// Access to the store that is copied, which belongs to the primary.
 pub(crate) trait Original: Sync {
-    /// Returns its result of [`Storage::read_part`].
+    /// Calls [`Storage::read_part`] on that store.
     fn read_part<'a>(&'a self, path: &'a str, offset: u64) -> BoxFuture<'a, Result<Option<Part>>>;
 }
 
 impl Storage {
-    /// Returns the file with the id and the role of this copy. Fails if the store was deleted or unmounted,
-    /// because standbys must not take that for the deletion of all images.
+    /// Returns the path of the file with the ID and the role of this replica. Fails if the store was deleted
+    /// or unmounted. Callers also use it just for this check, because standbys would otherwise copy a missing
+    /// store as the deletion of all images.
     pub(crate) fn find_replica_file(&self) -> Result<PathBuf> {
         let root = self.objects.root().context("the store is not a directory")?;
         ensure!(
@@ -61,7 +70,8 @@ impl Storage {
         Ok(!self.objects.is_empty(&layout::repos("")).await?)
     }
 
-    /// Returns the objects that standbys copy, each with a text that changes with it.
+    /// Returns the paths of all objects that standbys copy, each with a version: a text that changes when the
+    /// object changes.
     pub(crate) async fn list_versions(&self) -> Result<BTreeMap<String, String>> {
         let mut objects = self.objects.list(&Path::default());
         let mut versions = BTreeMap::new();
@@ -94,10 +104,11 @@ impl Storage {
         Ok(part)
     }
 
-    /// Gives these objects the state that they have in `original`, durably.
+    /// Creates, replaces or deletes the objects at `paths`, so that they equal those in `original`. The
+    /// changes are synced to the disk.
     pub(crate) async fn copy_objects(&self, original: &dyn Original, paths: BTreeSet<String>) -> Result<()> {
         let mut paths = Vec::from_iter(paths);
-        // Deletions in this order leave no dangling reference.
+        // Tags come before manifests, links and content, so that deletions leave no dangling reference.
         paths.sort_by_key(|path| layout::find_copied_kind(path));
         for path in paths {
             let mut visited = BTreeSet::new();
@@ -107,6 +118,7 @@ impl Storage {
         Ok(())
     }
 
+    /// Copies an object after everything that it refers to, or deletes it if `original` does not have it.
     fn copy_object<'a>(
         &'a self,
         original: &'a dyn Original,
@@ -119,7 +131,8 @@ impl Storage {
                 return Ok(());
             }
             let (kind, file) = self.locate(&path)?;
-            let offset = if kind == CopiedKind::Content { u64::MAX } else { 0 };
+            // Content is only checked for deletion here. `copy_content` transfers it when its link is copied.
+            let offset = if kind == CopiedKind::Content { PAST_THE_END } else { 0 };
             let Some(part) = original.read_part(path.as_ref(), offset).await? else {
                 let remove = move || if_exists(fs::remove_file(&file).and_then(|()| sync_name(&file)));
                 run_blocking(WRITE, remove).await?;
@@ -131,8 +144,11 @@ impl Storage {
             for reference in list_references(kind, &path, &part.bytes).unwrap_or_default() {
                 self.copy_object(original, reference, visited, depth + 1).await?;
             }
-            if kind != CopiedKind::Content && self.read_part(path.as_ref(), 0).await?.as_ref() != Some(&part)
-            {
+            if kind == CopiedKind::Content {
+                return Ok(());
+            }
+            let local_part = self.read_part(path.as_ref(), 0).await?;
+            if local_part.as_ref() != Some(&part) {
                 let write = move || {
                     let mut staged = StagedFile::create(file.clone())?;
                     staged.write(&part.bytes)?;
@@ -145,6 +161,7 @@ impl Storage {
         .boxed()
     }
 
+    /// Downloads the content of a blob in parts and verifies its digest, unless it exists already.
     async fn copy_content(&self, original: &dyn Original, path: &Path, digest: Digest) -> Result<()> {
         if self.objects.head(path).await?.is_some() {
             return Ok(());
@@ -154,7 +171,8 @@ impl Storage {
         let mut hasher = digest.hasher();
         let mut offset = 0;
         let mut staged = run_blocking(WRITE, move || StagedFile::create(target)).await?;
-        // Content that disappears was garbage.
+        // If the content disappears meanwhile, garbage collection has deleted it, and the incomplete copy is
+        // dropped.
         while let Some(Part { modified, bytes }) = original.read_part(path.as_ref(), offset).await? {
             let is_last = bytes.len() < PART_BYTES;
             offset += bytes.len() as u64;
@@ -207,7 +225,10 @@ fn list_references(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<Vec<Pa
     if kind == CopiedKind::Tag {
         return Some(vec![layout::manifest(&repo, &parse_tag(path, text).ok()?)]);
     }
-    let (media_type, content) = text.split_once('\n').filter(|_| kind == CopiedKind::Manifest)?;
+    if kind != CopiedKind::Manifest {
+        return None;
+    }
+    let (media_type, content) = text.split_once('\n')?;
     let dependencies = Manifest::parse(content.as_bytes(), Some(media_type)).ok()?.dependencies;
     let paths = dependencies.iter().map(|dependency| {
         if dependency.is_manifest {

@@ -1,5 +1,5 @@
-//! Files of a store in a directory. A file is written next to its path under a temporary name, and gets its
-//! name when it is complete.
+//! Writes the files of a store in a directory atomically. A file is written next to its final path under a
+//! temporary name, and is renamed or hard-linked when it is complete, so readers never see a part of it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -12,15 +12,19 @@ use wharf_files::if_exists;
 
 use super::layout;
 
-/// Number of written bytes after which the disk begins to write them, so that it has little left to do at the
-/// end.
+/// Number of written bytes after which the kernel is asked to start writing them to the disk, so that the
+/// final sync has little left to do.
 const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 
-/// File that does not have its name yet, and that is deleted if it is dropped, or a file that grows.
+/// File that is being written. There are two kinds:
+///
+/// * A new file (`create`) has a temporary name until `rename` or `create_name`. Dropping it deletes the
+///   temporary name.
+/// * An existing file that is appended to (`open_end`) has its final name already, and is never deleted.
 pub(super) struct StagedFile {
     file: File,
     path: PathBuf,
-    /// Path until the file gets its name; `None` afterwards.
+    /// Temporary path; `None` if the file has its final path.
     temporary: Option<PathBuf>,
     /// Number of written bytes.
     size: u64,
@@ -96,8 +100,8 @@ impl StagedFile {
         Ok(())
     }
 
-    /// Gives the file its name unless another file has it, and waits until this is on the disk. Returns
-    /// whether it got the name.
+    /// Hard-links the file to its final path unless that path exists, and syncs the directory. Returns
+    /// whether the link was created.
     pub(super) fn create_name(self) -> io::Result<bool> {
         let Some(temporary) = &self.temporary else { return Ok(false) };
         match fs::hard_link(temporary, &self.path) {
@@ -118,7 +122,7 @@ impl Drop for StagedFile {
     }
 }
 
-/// Waits until the name of a file is on the disk.
+/// Syncs the directory of a file, so that the file's name survives a power failure.
 pub(super) fn sync_name(path: &Path) -> io::Result<()> {
     File::open(parent(path))?.sync_all()
 }
@@ -130,8 +134,9 @@ fn create_directory(path: &Path) -> io::Result<()> {
             create_directory(parent(path))?;
             create_directory(path)
         }
-        // Another request has created it, and may still wait for the disk.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        // An existing directory is synced too: another request may have just created it, and not synced it
+        // yet.
         _ => sync_name(path),
     }
 }

@@ -1,5 +1,10 @@
-//! Garbage collection while the registry serves requests. It first deletes expired tags, untagged manifests
-//! and links to unused blobs from each repository, and then the content of blobs that no repository contains.
+//! Garbage collection, which runs while the registry serves requests. It takes a lease, so that only one
+//! process collects at a time, and then has three phases:
+//!
+//! 1. It *sweeps* each repository: deletes expired tags, untagged manifests, and the repository's links to
+//!    blobs that no remaining manifest needs (`repository`, `selection`).
+//! 2. It deletes the content of blobs to which no repository has a link any more (`unlinked`).
+//! 3. In a directory, it deletes the incomplete files of interrupted writes.
 
 mod attachments;
 mod contents;
@@ -34,14 +39,14 @@ pub struct GarbageOptions {
     pub retention: Vec<RetentionRule>,
     /// Images that are kept in any case.
     pub in_use: HashSet<ImageInUse>,
-    /// Tags that no rule keeps.
+    /// Tags of former previews. They are deleted regardless of the retention rules.
     pub expired: Vec<ExpiredTag>,
 }
 
-/// Tag that the cluster has given up in the repositories of a stack.
+/// Tag that the cluster no longer needs in the repositories of a stack, because its preview was removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredTag {
-    /// Stack with whose name the repositories begin.
+    /// Name of the stack. Its repositories have this name, optionally followed by `/`, `-` or `_` and more.
     pub owner: String,
     /// Tag.
     pub tag: String,
@@ -131,7 +136,9 @@ impl Storage {
         let mut stats = GarbageStats::default();
         let ignored = self.sweep_repositories(options, now, &mut stats).await?;
         self.delete_unlinked_content(&ignored, options.dry_run, &mut stats).await?;
-        if let Some(root) = self.objects.root().filter(|_| !options.dry_run) {
+        if !options.dry_run
+            && let Some(root) = self.objects.root()
+        {
             let root = root.to_owned();
             let min_age = self.limits.upload_ttl;
             let search = move || layout::remove_incomplete_files(&root, min_age, now);
@@ -160,8 +167,8 @@ impl Storage {
         while let Some(repo) = walk.next(self).await? {
             let policy = Policy {
                 now,
-                // Uses within this interval are recorded only once, so the last one may be later than its
-                // record.
+                // A use is recorded at most once per `USE_INTERVAL`, so the last use can be that much later
+                // than its record. The grace period is extended to make up for this.
                 grace: options.grace.saturating_add(options.grace.min(USE_INTERVAL)),
                 upgraded,
                 keep: options.find_rules(&repo),

@@ -1,6 +1,9 @@
-//! Joins the chunks of an upload to a bucket in the background while further chunks arrive, so that the last
-//! request has little left to copy. The work is lost in a restart, and other replicas do not see it. The last
-//! request then joins the chunks itself.
+//! Concatenates ("joins") the chunks of an upload in an S3 bucket, where an object cannot be appended to.
+//!
+//! Each chunk is first stored as an object of its own, but a blob has to be one object. A background task
+//! copies the chunks to that object while further chunks arrive, so that the last request of the upload has
+//! little left to copy. This is only an optimization: the work is lost in a restart, and other replicas do
+//! not see it. The last request then joins the chunks itself.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,14 +18,15 @@ use super::objects::Objects;
 use super::receive::Received;
 use super::{StorageError, UploadId};
 
-/// Content of chunks, with the number of bytes that belong to the upload.
+/// Objects with the data of chunks, each with the number of bytes at its start that belong to the upload.
 pub(super) type ChunkContents = Vec<(Path, u64)>;
 
-/// New content to which a background task copies the chunks of an upload.
+/// Object to which background tasks copy the chunks of an upload. Each task waits for the previous task, and
+/// takes over its writer.
 pub(super) struct Join {
     content: Path,
     algorithm: Algorithm,
-    /// Size of the upload when the task has ended.
+    /// Number of bytes that the object will have when `task` has ended.
     size: u64,
     task: JoinHandle<Result<ObjectWriter, StorageError>>,
 }
@@ -73,7 +77,8 @@ impl Join {
 pub(super) struct Joins(Mutex<HashMap<UploadId, Join>>);
 
 impl Joins {
-    /// Takes the joined content of an upload, if it contains all chunks.
+    /// Removes and returns the join of an upload. Discards it and returns `None` unless it has exactly `size`
+    /// bytes, which means all chunks, and is hashed with `algorithm`.
     pub(super) fn take(&self, id: UploadId, size: u64, algorithm: Algorithm) -> Option<Join> {
         let join = self.0.lock().remove(&id)?;
         if join.size == size && join.algorithm == algorithm {
@@ -96,7 +101,8 @@ impl Joins {
         }
     }
 
-    /// Discards the content of all other uploads. Another replica may have finished or deleted them.
+    /// Discards the joins of all uploads that are not in `uploads`. Another replica may have finished or
+    /// deleted them.
     pub(super) fn retain(&self, uploads: &HashSet<UploadId>) {
         let lost: Vec<UploadId> = self.0.lock().keys().filter(|id| !uploads.contains(id)).copied().collect();
         lost.into_iter().for_each(|id| self.forget(id));

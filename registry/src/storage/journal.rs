@@ -1,4 +1,6 @@
-//! Paths of the latest changes of the store, so that standbys need not compare all objects.
+//! Ring buffer with the paths of the objects that this process has changed last. A standby asks its primary
+//! for the changes after the *position* (the count of changes) that it has copied, so that it need not
+//! compare all objects.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,7 +23,8 @@ struct Entries {
 }
 
 impl Journal {
-    /// Returns a guard that records a change when it is dropped. A failed write may have had its effect, too.
+    /// Returns a guard that records a change of `paths` when it is dropped. So the change is also recorded if
+    /// the write fails, because it may still have taken effect.
     pub(super) fn begin<'a>(&'a self, paths: &'a [Path]) -> Change<'a> {
         Change { journal: self, paths }
     }
@@ -52,10 +55,12 @@ impl Storage {
         self.objects.journal.0.lock().position
     }
 
-    /// Returns the objects that have changed after a position, or `None` if this is too long ago.
+    /// Returns the objects that have changed after a position, or `None` if the journal does not contain all
+    /// these changes.
     pub(crate) fn list_changes(&self, after: u64) -> Option<BTreeSet<String>> {
         let entries = self.objects.journal.0.lock();
         let count = usize::try_from(entries.position.checked_sub(after)?).ok()?;
-        Some(entries.paths.range(entries.paths.len().checked_sub(count)?..).cloned().collect())
+        let start = entries.paths.len().checked_sub(count)?;
+        Some(entries.paths.range(start..).cloned().collect())
     }
 }

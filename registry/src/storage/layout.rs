@@ -75,7 +75,8 @@ const BLOBS: &str = "blobs";
 /// Maximum length of the name of a record. File systems allow 255 characters, also for incomplete files.
 const MAX_RECORD_NAME_LENGTH: usize = 200;
 
-/// Kinds of the objects that standbys copy. An object refers only to later kinds, or to other manifests.
+/// Kinds of the objects that standbys copy. The order of the variants matters: an object refers only to
+/// objects of later kinds, except that a manifest can refer to other manifests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CopiedKind {
     Record,
@@ -85,10 +86,13 @@ pub(super) enum CopiedKind {
     Content,
 }
 
-/// Returns the kind of an object, or `None` if it concerns only the work of one replica.
+/// Returns the kind of an object, or `None` if standbys do not copy it, such as an unfinished upload.
 pub(super) fn find_copied_kind(path: &str) -> Option<CopiedKind> {
+    if is_incomplete(path) {
+        return None;
+    }
     let mut parts = path.split('/');
-    match parts.next().filter(|_| !is_incomplete(path))? {
+    match parts.next()? {
         RECORDS | UPGRADE_MARK => Some(CopiedKind::Record),
         CONTENT | BLOBS => Some(CopiedKind::Content),
         KNOWN => Some(CopiedKind::Link),
@@ -337,8 +341,8 @@ pub(super) async fn check_version(objects: &Objects) -> Result<(), StorageError>
             objects.create(&path, VERSION).await?;
         }
     }
-    // The object exists now, so it must not be created again. Some S3 servers ignore this condition, and
-    // replace it.
+    // Test conditional writes: the object exists now, so creating it again must fail. Some S3 servers ignore
+    // the condition, and replace the object.
     if objects.create(&path, VERSION).await? { Err(StorageError::NoConditionalWrites) } else { Ok(()) }
 }
 

@@ -1,13 +1,15 @@
-//! Links from repositories to the content of blobs.
+//! Links from repositories to the *content* of blobs: the object with the bytes, which repositories share.
+//! The store has no transactions, so requests and garbage collection avoid races by the order of their steps.
 //!
-//! Content has a unique name and never changes. To delete it, a garbage collection first condemns it, then
-//! looks for links, and deletes it only if there are none. A request first writes a link, and then looks
-//! whether the content is condemned. One of the two always sees the other. Content stays condemned until it
-//! is deleted, so the order is right however long one of the two is interrupted. If the same blob is pushed
-//! again, it gets new content.
+//! **Deleting content.** Garbage collection first *condemns* the content by writing a marker, then looks for
+//! links, and deletes the content only if there are none. A request first writes its link, and then looks for
+//! the marker. So at least one of the two sees the other's write. The marker stays until the content is
+//! deleted, so this holds however long either side is paused. Content has a unique name: if the same blob is
+//! pushed again, it gets new content.
 //!
-//! A garbage collection deletes links only in a sweep, which it announces (see `sweeps`). A request waits
-//! until no sweep is running. If another sweep ran while the request wrote, the request starts again.
+//! **Deleting links.** Garbage collection deletes links only during a *sweep* of the repository, which it
+//! announces (see `sweeps`). A request waits until no sweep is running, and starts again if a sweep ran while
+//! it wrote.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +19,8 @@ use wharf_image::formats::digest::Digest;
 use super::{Storage, StorageError, age, layout};
 use crate::name::RepoName;
 
-/// Time after which a use is recorded again. Garbage collection adds it to the grace period.
+/// Minimum time between two records of the use of the same blob or manifest. Garbage collection adds it to
+/// the grace period.
 pub(super) const USE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reaction if the repository already has a link to content that is condemned or missing.
@@ -40,9 +43,12 @@ impl Storage {
         Ok(link.map(|link| layout::find_content(digest, &link)))
     }
 
-    /// Adds a blob to a repository. If the repository has the blob already, its content stays. Returns the
-    /// content that the repository has now, or `None` if it is being deleted. `unsynced` are objects that
-    /// must not be lost in a power failure if the link exists.
+    /// Adds a blob to a repository by creating a link to `content`. An existing link to usable content is
+    /// kept. Returns the content that the repository links to now, or `None` if that content is being
+    /// deleted.
+    ///
+    /// The objects in `unsynced` are synced to the disk before the link, so that a power failure cannot leave
+    /// the link without them.
     pub(super) async fn link_blob(
         &self,
         repo: &RepoName,
@@ -54,12 +60,13 @@ impl Storage {
         let link = layout::blob_link(repo, digest);
         loop {
             let sweep = self.wait_for_sweep(repo).await?;
-            let mut current = content.clone();
-            if !self.objects.create_after(unsynced, &link, layout::format_link(content)).await? {
+            let mut linked_content = content.clone();
+            let is_created = self.objects.create_after(unsynced, &link, layout::format_link(content)).await?;
+            if !is_created {
                 // The link may have been deleted in the meantime.
                 let Some(existing) = self.find_blob(repo, digest).await? else { continue };
                 if existing == *content || self.is_usable(&existing).await? {
-                    current = existing;
+                    linked_content = existing;
                     self.record_use(repo, digest).await;
                 } else if dead_link == DeadLink::Replace {
                     self.objects.put(&link, layout::format_link(content)).await?;
@@ -70,14 +77,14 @@ impl Storage {
             // The content may have been condemned in the meantime. If it is the content of an existing link,
             // `Replace` replaces the link in the next round.
             let (is_usable, last_sweep) =
-                tokio::try_join!(self.is_usable(&current), self.wait_for_sweep(repo))?;
-            if !is_usable && (current == *content || dead_link == DeadLink::Keep) {
+                tokio::try_join!(self.is_usable(&linked_content), self.wait_for_sweep(repo))?;
+            if !is_usable && (linked_content == *content || dead_link == DeadLink::Keep) {
                 return Ok(None);
             }
             // If a garbage collection has deleted at the same time, the link may be missing, so the loop
             // starts again.
             if is_usable && last_sweep == sweep {
-                return Ok(Some(current));
+                return Ok(Some(linked_content));
             }
         }
     }
@@ -130,9 +137,9 @@ impl Storage {
         Ok(last_use.is_some_and(|object| is_recent(object.last_modified.into())))
     }
 
-    /// Records that a client relies on a blob or manifest. A full disk does not prevent pulls and deletions:
-    /// without the record, garbage collection may only delete the blob or manifest before the end of its
-    /// grace period.
+    /// Records that a client relies on a blob or manifest. A failure is only logged, so that a full disk does
+    /// not prevent pulls and deletions. The only consequence is that garbage collection may delete the object
+    /// before the end of its grace period.
     pub(super) async fn record_use(&self, repo: &RepoName, digest: &Digest) {
         if let Err(error) = self.objects.put_unsynced(&layout::last_use(repo, digest), "").await {
             tracing::warn!(%repo, %digest, %error, "cannot record the use of a blob or manifest");

@@ -1,4 +1,5 @@
-//! Lists in pages, sorted in byte order.
+//! Lists tags, repositories and untagged manifests. Lists are sorted in byte order, so that a client can
+//! request them in pages: each page starts after the last name of the previous page.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -149,10 +150,12 @@ impl<'a> RepoWalk<'a> {
         Ok(None)
     }
 
-    /// Returns whether a directory, or one below it, can come after the given name.
+    /// Returns whether the directory `name`, or a directory below it, can sort after `self.after`.
     fn can_contain_next(&self, name: &str) -> bool {
-        // The names of directories below continue with `/`, and the next character after `/` is `0`.
-        self.after.is_none_or(|after| name > after || after.strip_prefix(name).is_some_and(|rest| rest < "0"))
+        let Some(after) = self.after else { return true };
+        // Names below the directory begin with `name/`, so they sort before `name0`: in ASCII, `0` follows
+        // `/`.
+        name > after || after.strip_prefix(name).is_some_and(|rest| rest < "0")
     }
 }
 

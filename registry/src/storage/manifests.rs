@@ -78,10 +78,11 @@ impl Storage {
     async fn put_tag(&self, repo: &RepoName, tag: &Tag, digest: &Digest) -> Result<(), StorageError> {
         let path = layout::tag(repo, tag);
         if self.is_immutable(tag) {
-            // If several clients push the tag at the same time, one of them succeeds.
+            // The tag is only created, never replaced. If several clients push it at the same time, one of
+            // them succeeds.
             while !self.objects.create(&path, digest.to_string()).await? {
-                // Without a tag, another registry has deleted it in the meantime, which may have other
-                // settings.
+                // If the tag is gone again, try again: another replica, for which the tag need not be
+                // immutable, has deleted it.
                 if self.find_tag(repo, tag).await?.is_some() {
                     return self.check_mutable(repo, tag, Some(digest)).await;
                 }
@@ -224,7 +225,8 @@ impl Storage {
                 let media_type = object.split_to(end);
                 (media_type, object.slice(1..))
             }
-            // Version 1 stored the content in another object.
+            // Version 1 of the store's layout had only the media type here, and the content in another
+            // object.
             None => match self.objects.get(&layout::digest_content(digest)).await? {
                 Some(content) => (object, content),
                 None => return Ok(None),
@@ -264,7 +266,8 @@ impl Storage {
             self.objects.delete(&layout::referrer(repo, &subject, digest)).await?;
         }
         self.objects.delete(&layout::manifest(repo, digest)).await?;
-        // Garbage collection finds here that signatures and other attachments have lost their image.
+        // This record outlives the manifest. It shows garbage collection that the image was in this
+        // repository, so that its signatures and other attachments can be deleted too.
         self.record_use(repo, digest).await;
         Ok(*digest)
     }

@@ -1,5 +1,6 @@
-//! Sorted names of the objects in a directory. The names of large directories stay in memory until the
-//! directory changes, so that reading a long list in pages does not read the whole directory for each page.
+//! Lists the names of the files in a directory in sorted pages. The listings of large directories are cached
+//! until the directory's modification time changes, so that each page does not read the whole directory
+//! again.
 
 use std::fs;
 use std::io;
@@ -12,15 +13,15 @@ use wharf_files::if_exists;
 
 use super::{age, layout};
 
-/// Number of names from which on a directory is large.
-const MIN_KEPT_NAMES: usize = 1000;
+/// Minimum number of names in a cached listing.
+const MIN_CACHED_NAMES: usize = 1000;
 /// Maximum number of names in memory. Each uses about 50 bytes.
-const MAX_KEPT_NAMES: usize = 200_000;
-/// Age of a directory's last change from which on its names are kept. File systems round times, so a further
-/// change right after the last one may not change the time of modification.
+const MAX_CACHED_NAMES: usize = 200_000;
+/// Minimum time since a directory's last change for its listing to be cached. File systems round times, so a
+/// further change right after the last one may not change the modification time.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
-/// Names of large directories, the latest one last.
+/// Cache of the listings of large directories, from the oldest to the newest.
 #[derive(Default)]
 pub(super) struct DirectoryNames(Mutex<Vec<Arc<Listing>>>);
 
@@ -43,26 +44,26 @@ impl DirectoryNames {
         let modified = metadata.modified()?;
         let is_current =
             |listing: &&Arc<Listing>| listing.directory == directory && listing.modified == modified;
-        let known = self.0.lock().iter().find(is_current).map(Arc::clone);
-        if let Some(listing) = known {
+        let cached = self.0.lock().iter().find(is_current).map(Arc::clone);
+        if let Some(listing) = cached {
             return Ok(listing.page(after, limit));
         }
         let listing = Listing { directory: directory.to_owned(), modified, names: read_names(directory)? };
         let page = listing.page(after, limit);
         if age(modified, started) >= SETTLED_AFTER {
-            self.keep(listing);
+            self.add_to_cache(listing);
         }
         Ok(page)
     }
 
-    fn keep(&self, listing: Listing) {
-        let mut kept = self.0.lock();
-        kept.retain(|other| other.directory != listing.directory);
-        if (MIN_KEPT_NAMES..=MAX_KEPT_NAMES).contains(&listing.names.len()) {
-            kept.push(Arc::new(listing));
+    fn add_to_cache(&self, listing: Listing) {
+        let mut cache = self.0.lock();
+        cache.retain(|other| other.directory != listing.directory);
+        if (MIN_CACHED_NAMES..=MAX_CACHED_NAMES).contains(&listing.names.len()) {
+            cache.push(Arc::new(listing));
         }
-        while kept.iter().map(|listing| listing.names.len()).sum::<usize>() > MAX_KEPT_NAMES {
-            kept.remove(0);
+        while cache.iter().map(|listing| listing.names.len()).sum::<usize>() > MAX_CACHED_NAMES {
+            cache.remove(0);
         }
     }
 }
@@ -99,7 +100,7 @@ mod tests {
     fn pages_contain_the_changes_of_a_large_directory() {
         let dir = tempfile::tempdir().unwrap();
         let create = |number: usize| File::create(dir.path().join(format!("t{number:05}"))).unwrap();
-        for number in 0..2 * MIN_KEPT_NAMES {
+        for number in 0..2 * MIN_CACHED_NAMES {
             create(2 * number);
         }
         let set_time = |seconds: u64| {

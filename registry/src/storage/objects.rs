@@ -49,6 +49,7 @@ pub(super) struct Objects {
     root: Option<PathBuf>,
     /// Cached names of the objects in large directories.
     names: Arc<DirectoryNames>,
+    /// Paths of the latest changes, for standbys.
     pub(super) journal: Arc<Journal>,
 }
 
@@ -107,17 +108,19 @@ impl Objects {
         create(self.store.as_ref(), path, content.into()).await
     }
 
-    /// Creates an object unless it exists, like [`Objects::create`]. The new object needs those in
-    /// `unsynced`, whose names may not be on the disk yet. They are synced first, so that a power failure
-    /// never leaves the new object without them.
+    /// Creates an object unless it exists, like [`Objects::create`]. The new object depends on the objects in
+    /// `unsynced`, which may not be on the disk yet. They are synced first, so that a power failure never
+    /// leaves the new object without them.
     pub(super) async fn create_after(
         &self,
         unsynced: &[Path],
         path: &Path,
         content: String,
     ) -> Result<bool, StorageError> {
-        let Some(file) = self.file(path).filter(|_| !unsynced.is_empty()) else {
-            return self.create(path, content).await;
+        let file = match self.file(path) {
+            Some(file) if !unsynced.is_empty() => file,
+            // There is nothing to sync first, or the store is a bucket, which needs no syncs.
+            _ => return self.create(path, content).await,
         };
         let _change = self.journal.begin(from_ref(path));
         let stage = move || {
@@ -126,7 +129,7 @@ impl Objects {
             staged.sync()?;
             Ok(staged)
         };
-        // The disk writes everything at once if it is asked by several threads.
+        // The syncs run in parallel threads, so that the file system can combine them.
         let unsynced = unsynced.iter().filter_map(|path| self.file(path));
         let unsynced = unsynced.map(|file| run_blocking(WRITE, move || sync_if_exists(&file)));
         let (staged, _) = tokio::try_join!(run_blocking(WRITE, stage), try_join_all(unsynced))?;

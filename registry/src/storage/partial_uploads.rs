@@ -1,9 +1,9 @@
-//! Content of unfinished uploads to which the next chunk is appended, so that the last request of an upload
-//! need not join its chunks.
+//! Remembers, for each unfinished upload, the file to which its next chunk can be appended and the state of
+//! its hash. The last request of the upload then need not concatenate and hash the chunks again.
 //!
-//! This is only possible in a directory. Objects in a bucket never change, see `joining.rs`. The state of the
-//! digest is in memory. After a restart, further chunks get content of their own, and the last request joins
-//! them.
+//! This is only possible in a directory: objects in a bucket cannot be appended to, see `joining.rs`. The
+//! state is only in memory. After a restart, each further chunk gets a file of its own, and the last request
+//! concatenates them.
 
 use std::collections::HashMap;
 

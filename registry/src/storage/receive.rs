@@ -1,4 +1,6 @@
-//! Stores and hashes data while it arrives.
+//! Writes the body of an upload request to the store, and hashes it while it arrives. The data goes to an
+//! object that is called *content*. It is a new object, or in a directory, the file with the upload's earlier
+//! chunks.
 
 use std::time::Instant;
 
@@ -42,9 +44,11 @@ pub(super) struct ExpectedLength {
 }
 
 impl Storage {
-    /// Stores the data of a request, and appends it to the previous content if `previous_size` is the size of
-    /// an upload that allows this. Returns `None` if there is no data. If the stream is interrupted, the data
-    /// received before is kept, so that the client can continue the upload.
+    /// Stores the data of a request. Returns `None` if there is no data. If the stream is interrupted, the
+    /// data received before is kept, so that the client can continue the upload.
+    ///
+    /// `previous_size` is the present size of the upload. If a file with exactly these bytes is available,
+    /// the data is appended to it. Otherwise, and always with `None`, the data goes to new content.
     pub(super) async fn receive(
         &self,
         upload: UploadId,
@@ -53,7 +57,8 @@ impl Storage {
         length: ExpectedLength,
         algorithm: Algorithm,
     ) -> Result<Option<Received>, StorageError> {
-        // It is opened for the first data. A request without data does not change the upload.
+        // The content is only opened when the first data arrives, so that a request without data does not
+        // change the upload.
         let mut opened: Option<OpenContent> = None;
         let mut size = 0;
         let mut renewed_at = Instant::now();
@@ -85,6 +90,8 @@ impl Storage {
                 Err(error) => break Err(error),
             }
         };
+        // Check the length. Then keep the data after a success or a broken connection, and discard it after
+        // any other error.
         let outcome = outcome.and_then(|()| match length.declared {
             Some(declared) if declared != size => Err(StorageError::ChunkSize { declared, actual: size }),
             _ => Ok(()),

@@ -66,8 +66,11 @@ impl Storage {
                     bytes += json.len();
                 }
             }
+            // Another page follows if the listing was cut off at `MAX_PAGE`, or if this page gets too large
+            // before the listing's end.
             let is_last = i + 1 == count;
-            if (is_last && more) || (!is_last && bytes > MAX_MANIFEST_BYTES) {
+            let needs_next_page = if is_last { more } else { bytes > MAX_MANIFEST_BYTES };
+            if needs_next_page {
                 page.next = Some(digest);
                 break;
             }

@@ -19,9 +19,9 @@ pub struct RetentionRule {
 }
 
 impl RetentionRule {
-    /// Returns whether the rule applies to a repository. Images of the cluster's Docker endpoint need a rule
-    /// of their own, such as `docker/*=30days`: one of their repositories has a tag for each image, so a
-    /// number in a general rule would delete most images.
+    /// Returns whether the rule applies to a repository. The repositories of the cluster's Docker endpoint
+    /// only match a rule that names them, such as `docker/*=30days`. One of these repositories has a tag for
+    /// each image, so a general rule such as `*=10` would delete most images.
     pub fn applies_to(&self, repository: &str) -> bool {
         self.repositories.matches(repository)
             && (!is_shared_repository(repository) || is_shared_repository(&self.repositories.to_string()))

@@ -28,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RUNNING: &[u8] = b"running ";
 const ENDED: &[u8] = b"ended ";
 
-/// Announcement of the last sweep of a repository, if there was one.
+/// Announcement of the last sweep of a repository, if there was one. Each sweep has a random ID, so two
+/// different values show that a sweep ran between them.
 #[derive(PartialEq, Eq)]
 pub(super) struct LastSweep(Option<Bytes>);
 
@@ -40,18 +41,19 @@ pub(super) struct Sweep {
 }
 
 impl Storage {
-    /// Waits until no sweep of the repository is running.
+    /// Waits until no sweep of the repository is running. Ends a sweep that has been announced for
+    /// `ABANDONED_AFTER`.
     pub(super) async fn wait_for_sweep(&self, repo: &RepoName) -> Result<LastSweep, StorageError> {
         let path = layout::sweep(repo);
-        let mut running = Bytes::new();
+        let mut running_id = Bytes::new();
         let mut since = Instant::now();
         loop {
             let found = self.objects.get(&path).await?;
             let Some(id) = found.as_ref().and_then(|text| text.strip_prefix(RUNNING)) else {
                 return Ok(LastSweep(found));
             };
-            if running != id {
-                running = Bytes::copy_from_slice(id);
+            if running_id != id {
+                running_id = Bytes::copy_from_slice(id);
                 since = Instant::now();
             } else if since.elapsed() >= ABANDONED_AFTER {
                 tracing::warn!(%repo, "a garbage collection was interrupted");

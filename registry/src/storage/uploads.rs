@@ -1,9 +1,10 @@
 //! Uploads of blobs: in one request, in two, or in chunks that can be continued.
 //!
-//! If a request is interrupted, the data received so far becomes a chunk, so that the client can continue
-//! after it. The digest is computed while the data arrives. Most uploads have one chunk, whose content
-//! becomes the blob without being read or copied again. In a directory, this also applies to several chunks
-//! (see `partial_uploads.rs`). Otherwise they are joined (see `joining.rs`).
+//! The stored bytes of a chunk or blob are called its *content*. If a request is interrupted, the data
+//! received so far becomes a chunk, so that the client can continue after it. The digest is computed while
+//! the data arrives. Most uploads have one chunk, whose content becomes the blob without being read or copied
+//! again. In a directory, this also applies to several chunks, which are appended to one file (see
+//! `partial_uploads.rs`). Otherwise the chunks are *joined*: copied to new content (see `joining.rs`).
 //!
 //! Blobs are shared: each repository that has a blob contains a link to its content (see `links.rs`).
 //!
@@ -117,20 +118,22 @@ impl Storage {
         upload: &Upload,
         digest: &Digest,
     ) -> Result<(), StorageError> {
-        // If the content of the last chunk contains all chunks, it becomes the blob, unless its digest has
-        // another algorithm.
-        let mut is_whole = false;
+        // Fast path: if the content of the last chunk contains all chunks, it becomes the blob without a
+        // copy. This also requires that it was hashed with the right algorithm, and that no other request may
+        // still append to it.
+        let mut last_content_is_whole = false;
         if let Some(&last) = upload.offsets.last() {
             let chunk = self.read_chunk(id, last).await?;
-            is_whole = chunk.preceding == last;
-            if is_whole
-                && chunk.digest.algorithm() == digest.algorithm()
+            last_content_is_whole = chunk.preceding == last;
+            let has_final_digest = last_content_is_whole && chunk.digest.algorithm() == digest.algorithm();
+            if has_final_digest
                 && self.partial_uploads.end(id)
                 && self.has_size(&chunk.content, upload.size).await?
             {
                 return self.finish_chunk(repo, id, upload, &chunk, digest).await;
             }
         }
+        // Slow path: join the chunks, or complete the join that runs in the background.
         let joined = match self.joins.take(id, upload.size, digest.algorithm()) {
             Some(join) => join.finish().await,
             None => self.join_chunks(id, upload, digest.algorithm()).await,
@@ -142,9 +145,9 @@ impl Storage {
             return Err(self.out_of_order(repo, id).await);
         };
         self.publish_new(repo, &joined.content, Some(end), digest).await?;
-        // Content with the entire upload was only joined for a digest with another algorithm, or because a
-        // request may still write to it. It may be a blob already, so only garbage collection can delete it.
-        if !is_whole {
+        // The chunks are not needed any more. But if one content has the entire upload, another request may
+        // have made it a blob on the fast path, so only garbage collection can delete it.
+        if !last_content_is_whole {
             self.delete_chunks(id, upload).await?;
         }
         self.delete_upload_records(id).await
@@ -222,9 +225,8 @@ impl Storage {
         digest: &Digest,
     ) -> Result<bool, StorageError> {
         let mut unsynced: Vec<_> = end_of_upload.into_iter().collect();
-        // The known link leads to content that an earlier push has stored for this digest. If that is being
-        // deleted, the new content is used. `DeadLink` decides about an existing link of the repository to
-        // deleted content.
+        // Deduplicate: the index `known/` leads to content that an earlier push has stored for this digest.
+        // If that content is being deleted, the new content is used instead.
         let path = layout::known_link(digest);
         if let Some(link) = self.objects.get_text(&path).await? {
             let known = layout::find_content(digest, &link);
@@ -279,7 +281,7 @@ impl Storage {
         if self.add_chunk(id, upload, &chunk).await? {
             let size = upload.size + size;
             if self.objects.root().is_none() {
-                // Without it, the last request joins the chunks.
+                // A failure is harmless, because the last request then joins the chunks itself.
                 if let Err(error) = self.join_in_background(id, upload, &chunk, hasher.algorithm()).await {
                     tracing::warn!(%id, %error, "cannot join the chunks of an upload in advance");
                 }
@@ -288,7 +290,8 @@ impl Storage {
             }
             return interruption.map_or(Ok(size), Err);
         }
-        // Other content belongs to earlier chunks. The data after them is ignored.
+        // Another request has changed the upload first. New content is deleted. Content that was appended to
+        // must stay, because it contains earlier chunks; the extra data at its end is ignored.
         if preceding == 0 {
             self.objects.delete(&content).await?;
         }
@@ -326,7 +329,9 @@ impl Storage {
         Ok(Received { content, preceding: 0, size: 0, hasher: Hasher::new(algorithm), interruption: None })
     }
 
-    /// Returns the content of all chunks in order. The content of a chunk can contain earlier chunks.
+    /// Returns the objects that together contain all chunks, in order. One content can contain several
+    /// chunks, so the search goes backwards from the last chunk, and skips the chunks that are covered
+    /// already.
     pub(super) async fn find_contents(
         &self,
         id: UploadId,

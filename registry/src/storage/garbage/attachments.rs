@@ -1,5 +1,12 @@
-//! Finds the tags of attachments: signatures, bills of materials and others that belong to an image. They
-//! live as long as the image.
+//! Finds the tags of *attachments*: signatures, attestations and bills of materials that belong to an image.
+//! Garbage collection keeps an attachment as long as its image, and an attachment does not keep its image.
+//!
+//! A tag is an attachment in three cases, where `sha256:HEX` is the digest of the image:
+//!
+//! * Its manifest names the image in the OCI field `subject`.
+//! * It is named as by `cosign`: `sha256-HEX.sig`, `sha256-HEX.att` or `sha256-HEX.sbom`.
+//! * It is named `sha256-HEX`, and is an index of manifests whose subject is the image. Clients maintain such
+//!   a list for registries without the referrers API.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +21,8 @@ const MAX_DIGITS: usize = 64;
 
 /// Tag that belongs to an image.
 pub(super) struct Attachment<'a> {
-    /// `None` if the repository has never had the image: signatures can be in a repository of their own.
+    /// Digest of the image. `None` if the repository does not know the image: signatures can be in a
+    /// repository of their own.
     pub(super) image: Option<&'a Digest>,
 }
 
@@ -30,16 +38,17 @@ impl Contents {
 
     /// Returns the image to which a tag belongs, or `None` if it is not an attachment.
     fn find_subject(&self, name: &str, tag: &TagEntry) -> Option<Attachment<'_>> {
-        // The tag can refer to a manifest that names its image. An index that contains the image keeps it, so
-        // the index is an image itself.
         let manifest = self.manifests.get(&tag.digest);
-        let subject = manifest.and_then(|manifest| {
-            let subject = manifest.subject.as_ref()?;
-            self.find_image(subject).filter(|_| !manifest.dependencies.contains(subject))
-        });
-        if subject.is_some() {
-            return Some(Attachment { image: subject });
+        // An index that also contains its subject keeps that image alive, so it is treated as an image
+        // itself.
+        if let Some(manifest) = manifest
+            && let Some(subject) = &manifest.subject
+            && let Some(image) = self.find_image(subject)
+            && !manifest.dependencies.contains(subject)
+        {
+            return Some(Attachment { image: Some(image) });
         }
+        // Otherwise the name must have the form `ALGORITHM-DIGITS[.ENDING]`.
         let (digest, ending) = name.split_once('.').unwrap_or((name, ""));
         let (algorithm, digits) = digest.split_once('-')?;
         let is_hexadecimal = digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -58,8 +67,7 @@ impl Contents {
         if ENDINGS.contains(&ending) {
             return Some(Attachment { image });
         }
-        // Without an ending, the tag can be a list of manifests that name the image, which clients keep for
-        // registries that do not support this themselves. It can also be an ordinary image.
+        // Without an ending, the tag is either a list of referrers or an ordinary image with such a name.
         let is_list = ending.is_empty()
             && manifest?.dependencies.iter().all(|dependency| {
                 let subject = self.manifests.get(dependency).and_then(|listed| listed.subject.as_ref());
@@ -68,7 +76,8 @@ impl Contents {
         is_list.then_some(Attachment { image })
     }
 
-    /// Returns the digest if the repository has this image, or had it until recently.
+    /// Returns the repository's own copy of `digest` if it has this manifest, or still has a record of its
+    /// last use, which outlives a deleted manifest.
     fn find_image(&self, digest: &Digest) -> Option<&Digest> {
         let found = self.manifests.get_key_value(digest).map(|(digest, _)| digest);
         found.or_else(|| self.uses.get_key_value(digest).map(|(digest, _)| digest))

@@ -1,4 +1,5 @@
-//! Reads which tags, manifests and blobs a repository contains.
+//! Reads which tags, manifests and blobs a repository contains, as the input for garbage collection. Clients
+//! may push at the same time, so the order of the reads matters.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -54,16 +55,20 @@ pub(in crate::storage) struct ManifestEntry {
 }
 
 impl Storage {
-    /// Reads the contents of a repository. The content of unchanged tags and manifests is taken from
-    /// `previous`, but not the time: for an S3 server, an object that was replaced by the same content has
-    /// the same version. Fails if a manifest is damaged, because what it refers to is unknown.
+    /// Reads the contents of a repository. Fails if a manifest is damaged, because what it refers to is
+    /// unknown.
+    ///
+    /// `previous` is an earlier result, which serves as a cache: tags and manifests with an unchanged version
+    /// (ETag) are not downloaded again. Their times are still updated, because on an S3 server, pushing the
+    /// same bytes again does not change the version.
     pub(in crate::storage) async fn read_contents(
         &self,
         repo: &RepoName,
         previous: &Contents,
     ) -> Result<Contents, StorageError> {
-        // A push writes in the opposite order: it records the last use of the previous image, and moves the
-        // tag last. So each tag has its manifest here, and an image that has lost its tag has its last use.
+        // Tags are read first, because a push writes the tag last: after the new manifest, and after
+        // recording the last use of the image that loses the tag. So for each tag that is seen here, the
+        // manifest and that record are seen too.
         let tags = self.read_tags(repo, previous).await?;
         let (manifests, blobs) =
             tokio::try_join!(self.read_manifests(repo, previous), self.list_times(layout::blob_links(repo)))?;
@@ -79,8 +84,8 @@ impl Storage {
         let read = |object: ObjectMeta| async move {
             let Some(name) = object.location.filename() else { return Ok(None) };
             let pushed = object.last_modified.into();
-            let known = previous.tags.get(name).filter(|tag| is_version(&object, tag.version.as_ref()));
-            if let Some(tag) = known {
+            let cached = previous.tags.get(name).filter(|tag| is_version(&object, tag.version.as_ref()));
+            if let Some(tag) = cached {
                 return Ok(Some((name.to_owned(), TagEntry { pushed, ..tag.clone() })));
             }
             // The tag may have been deleted in the meantime.
@@ -105,8 +110,8 @@ impl Storage {
             let damaged = || StorageError::Damaged(object.location.to_string());
             let digest = layout::find_digest(&object.location).ok_or_else(damaged)?;
             let pushed = object.last_modified.into();
-            let known = previous.manifests.get(&digest);
-            if let Some(manifest) = known.filter(|known| is_version(&object, known.version.as_ref())) {
+            let cached = previous.manifests.get(&digest);
+            if let Some(manifest) = cached.filter(|cached| is_version(&object, cached.version.as_ref())) {
                 return Ok(Some((digest, ManifestEntry { pushed, ..manifest.clone() })));
             }
             let Some(stored) = self.read_manifest(repo, &digest).await? else {

@@ -1,6 +1,9 @@
-//! Ensures that one process at a time collects garbage. Each garbage collection creates an object with the
-//! next number, which only one process can do, and writes to it until it ends. If the object was not written
-//! for some time, the process was killed, and another process may continue.
+//! A lease in the store, which ensures that only one process at a time collects garbage.
+//!
+//! The lease is an empty object with a sequence number as its name. A collector acquires it by creating the
+//! object with the next number, which only one process can do, and renews it by rewriting the object. If the
+//! newest object is older than `LEASE_TIME`, its collector is considered dead, and another process may take
+//! over.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +11,7 @@ use object_store::path::Path;
 
 use crate::storage::{Storage, StorageError, age, layout};
 
-/// Time without a sign of life after which a garbage collection is considered to be killed.
+/// Time after its last renewal at which a lease expires.
 const LEASE_TIME: Duration = Duration::from_secs(120);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 

@@ -1,4 +1,9 @@
-//! Deletes expired tags, untagged manifests and links to unused blobs from a repository.
+//! Deletes expired tags, untagged manifests and links to unused blobs from a repository. This is called a
+//! *sweep*.
+//!
+//! Pushes to the repository have to wait during a sweep (see `sweeps`). So the garbage is first determined
+//! without blocking anyone. Only if there is any, the sweep is announced, and the garbage is determined again
+//! and deleted.
 
 use object_store::path::Path;
 
@@ -6,9 +11,10 @@ use super::GarbageStats;
 use super::contents::Contents;
 use super::selection::{Garbage, Policy};
 use crate::name::RepoName;
+use crate::storage::sweeps::Sweep;
 use crate::storage::{Storage, StorageError, layout};
 
-/// Number of objects that are deleted before the sweep is checked again.
+/// Number of objects that are deleted between two checks whether the sweep has exceeded its time limit.
 const DELETED_BETWEEN_CHECKS: usize = 1000;
 
 impl Storage {
@@ -32,27 +38,36 @@ impl Storage {
             return Ok(list_links_and_manifests(repo, &garbage).collect());
         }
         let sweep = self.start_sweep(repo).await?;
-        // Until the sweep ends, requests that write to the repository wait. Earlier requests may have changed
-        // it. Manifests that are still the same are taken from `before`.
-        let result = async {
-            let contents = self.read_contents(repo, &before).await?;
-            let garbage = contents.find_garbage(policy);
-            for paths in paths_in_order(repo, &garbage) {
-                for paths in paths.chunks(DELETED_BETWEEN_CHECKS) {
-                    if !self.may_delete(&sweep).await? {
-                        // The time for this sweep is over, see `sweeps`.
-                        tracing::info!(%repo, "garbage collection continues in its next run");
-                        return Ok(());
-                    }
-                    self.objects.delete_all(paths.to_vec()).await?;
-                }
-            }
-            add_to_stats(&garbage, &contents, stats);
-            Ok::<_, StorageError>(())
-        };
-        let result = result.await;
+        let result = self.delete_garbage(repo, policy, &sweep, &before, stats).await;
         self.end_sweep(&sweep).await?;
-        result.map(|()| Vec::new())
+        result?;
+        Ok(Vec::new())
+    }
+
+    /// Deletes the garbage of a repository during `sweep`. The repository is read again, because requests may
+    /// have changed it between the reading of `before` and the start of the sweep.
+    async fn delete_garbage(
+        &self,
+        repo: &RepoName,
+        policy: &Policy<'_>,
+        sweep: &Sweep,
+        before: &Contents,
+        stats: &mut GarbageStats,
+    ) -> Result<(), StorageError> {
+        let contents = self.read_contents(repo, before).await?;
+        let garbage = contents.find_garbage(policy);
+        for paths in paths_in_order(repo, &garbage) {
+            for batch in paths.chunks(DELETED_BETWEEN_CHECKS) {
+                if !self.may_delete(sweep).await? {
+                    // The time for this sweep is over, see `sweeps`.
+                    tracing::info!(%repo, "garbage collection continues in its next run");
+                    return Ok(());
+                }
+                self.objects.delete_all(batch.to_vec()).await?;
+            }
+        }
+        add_to_stats(&garbage, &contents, stats);
+        Ok(())
     }
 }
 

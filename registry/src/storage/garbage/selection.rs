@@ -1,4 +1,10 @@
-//! Decides what garbage collection deletes from a repository.
+//! Decides what garbage collection deletes from a repository, by mark and sweep. This module only computes;
+//! it does not access the store.
+//!
+//! First, the tags to delete are chosen. The roots are then the remaining tags, the images that the cluster
+//! uses, and the manifests that are still in their grace period. Every manifest that is reachable from a root
+//! is kept, with its blobs and its *attachments* (signatures and the like, see `attachments`). The rest is
+//! garbage, except for blobs in their grace period, which may belong to a push in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -11,7 +17,7 @@ use super::contents::{Contents, TagEntry};
 use crate::pattern::Pattern;
 use crate::storage::{Keep, age};
 
-/// Content of a repository that garbage collection has to keep.
+/// Rules for what garbage collection keeps in one repository.
 pub(super) struct Policy<'a> {
     /// Current time.
     pub(super) now: SystemTime,
@@ -26,7 +32,7 @@ pub(super) struct Policy<'a> {
     pub(super) immutable_tags: &'a [Pattern],
     /// Tags and digests of images in use.
     pub(super) in_use: HashSet<&'a str>,
-    /// Tags that no rule keeps.
+    /// Tags of former previews. They are deleted regardless of `keep`, unless they are in use or immutable.
     pub(super) expired: HashSet<&'a str>,
 }
 
@@ -40,7 +46,7 @@ impl Policy<'_> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Garbage {
     pub(super) tags: BTreeSet<String>,
-    /// Manifests, and the subjects in whose lists of referrers they are.
+    /// Digests of manifests, each with its OCI subject, from whose referrers list it has to be removed too.
     pub(super) manifests: Vec<(Digest, Option<Digest>)>,
     pub(super) blobs: BTreeSet<Digest>,
     /// Blobs and manifests that no longer exist. The records of their last use are deleted.
@@ -48,8 +54,8 @@ pub(super) struct Garbage {
 }
 
 impl Contents {
-    /// Returns the manifests that belong to images: the given ones, the manifests that they refer to, and
-    /// their attachments.
+    /// Returns the manifests that are reachable from `roots`: the roots themselves, the manifests in their
+    /// indexes, and their attachments.
     pub(in crate::storage) fn find_images(&self, roots: impl Iterator<Item = Digest>) -> HashSet<Digest> {
         let mut referrers: HashMap<&Digest, Vec<&Digest>> = HashMap::new();
         for (digest, manifest) in &self.manifests {
@@ -76,68 +82,118 @@ impl Contents {
 
     /// Returns what garbage collection deletes.
     pub(super) fn find_garbage(&self, policy: &Policy<'_>) -> Garbage {
-        let is_expired = |digest: &Digest, written: SystemTime| {
-            // The grace period starts when the object was written or last used, or when the store was
-            // upgraded, whichever was last.
-            let last_use = self.uses.get(digest).copied().max(policy.upgraded);
-            age(last_use.map_or(written, |last_use| written.max(last_use)), policy.now) >= policy.grace
-        };
         let attachments = self.find_attachments();
+        let protected = self.find_protected_manifests(policy);
+
+        // Choose the tags of images. Which attachments are deleted depends on the images that remain.
         let mut tags = self.find_expired_tags(policy, &attachments);
-        let is_given_up = |name: &&String| {
-            policy.expired.contains(name.as_str())
-                && !policy.in_use.contains(name.as_str())
-                && !policy.is_immutable(name)
-        };
-        tags.extend(self.tags.keys().filter(is_given_up).cloned());
-        // A push that was interrupted by a garbage collection can leave a tag without a manifest.
-        let is_dangling =
-            |tag: &TagEntry| !self.manifests.contains_key(&tag.digest) && is_expired(&tag.digest, tag.pushed);
-        tags.extend(self.tags.iter().filter(|(_, tag)| is_dangling(tag)).map(|(name, _)| name.clone()));
-        let in_use =
-            self.manifests.keys().filter(|digest| policy.in_use.contains(digest.to_string().as_str()));
-        let recent = self.manifests.iter().filter(|(digest, manifest)| !is_expired(digest, manifest.pushed));
-        let untagged: Vec<_> = in_use.chain(recent.map(|(digest, _)| digest)).copied().collect();
-        // Returns the kept images if only the tags for which `is_kept` returns true remain.
-        let find_kept = |is_kept: &dyn Fn(&str) -> bool| {
-            let tagged = self.tags.iter().filter(|(name, _)| is_kept(name)).map(|(_, tag)| tag.digest);
-            self.find_images(tagged.chain(untagged.clone()))
-        };
-        // An attachment does not keep its image, and is deleted with it.
-        let images = find_kept(&|name| !tags.contains(name) && !attachments.contains_key(name));
-        let is_lost = |name: &str, tag: &TagEntry| {
-            attachments.get(name).and_then(|attachment| attachment.image).is_some_and(|image| {
-                !images.contains(image)
-                    && is_expired(image, SystemTime::UNIX_EPOCH)
-                    && is_expired(&tag.digest, tag.pushed)
-                    && !policy.is_immutable(name)
-            })
-        };
-        let lost = self.tags.iter().filter(|(name, tag)| is_lost(name, tag)).map(|(name, _)| name.clone());
-        tags.extend(lost.collect::<Vec<_>>());
-        let kept = find_kept(&|name| !tags.contains(name));
-        let needed: HashSet<_> = self
-            .manifests
-            .iter()
-            .filter(|(digest, _)| kept.contains(*digest))
-            .flat_map(|(_, manifest)| &manifest.dependencies)
-            .collect();
+        tags.extend(self.find_preview_tags(policy));
+        tags.extend(self.find_dangling_tags(policy));
+        let images =
+            self.find_reachable(&protected, |name| !tags.contains(name) && !attachments.contains_key(name));
+        tags.extend(self.find_orphaned_attachments(policy, &attachments, &images));
+
+        // Everything that the remaining tags and the protected manifests do not reach is garbage.
+        let kept = self.find_reachable(&protected, |name| !tags.contains(name));
         let manifests = self.manifests.iter().filter(|(digest, _)| !kept.contains(*digest));
         let manifests = manifests.map(|(digest, manifest)| (*digest, manifest.subject)).collect();
-        let blobs = self.blobs.iter();
-        let blobs = blobs.filter(|(digest, time)| !needed.contains(digest) && is_expired(digest, **time));
-        let blobs: BTreeSet<_> = blobs.map(|(digest, _)| *digest).collect();
+        let blobs = self.find_unused_blobs(policy, &kept);
+
         let is_gone = |digest: &Digest| {
             let has_manifest = self.manifests.contains_key(digest) && kept.contains(digest);
             let has_blob = self.blobs.contains_key(digest) && !blobs.contains(digest);
             !has_manifest && !has_blob
         };
-        let uses = self.uses.iter().filter(|(digest, time)| is_expired(digest, **time) && is_gone(digest));
+        let uses = self
+            .uses
+            .iter()
+            .filter(|(digest, time)| self.is_past_grace(policy, digest, **time) && is_gone(digest));
         let uses = uses.map(|(digest, _)| *digest).collect();
         Garbage { tags, manifests, blobs, uses }
     }
 
-    /// Returns the tags that no rule keeps. Rules do not apply to attachments.
+    /// Returns whether the grace period of a blob or manifest is over. It starts when the object was written
+    /// or last used, or when the store was upgraded, whichever was last.
+    fn is_past_grace(&self, policy: &Policy<'_>, digest: &Digest, written: SystemTime) -> bool {
+        let last_use = self.uses.get(digest).copied().max(policy.upgraded);
+        let start = last_use.map_or(written, |last_use| written.max(last_use));
+        age(start, policy.now) >= policy.grace
+    }
+
+    /// Returns the manifests that are kept even without a tag, because they are in use or in their grace
+    /// period.
+    fn find_protected_manifests(&self, policy: &Policy<'_>) -> Vec<Digest> {
+        let in_use =
+            self.manifests.keys().filter(|digest| policy.in_use.contains(digest.to_string().as_str()));
+        let recent = self
+            .manifests
+            .iter()
+            .filter(|(digest, manifest)| !self.is_past_grace(policy, digest, manifest.pushed));
+        in_use.chain(recent.map(|(digest, _)| digest)).copied().collect()
+    }
+
+    /// Returns the manifests that are reachable from `protected`, or from the tags for which `is_root` is
+    /// true.
+    fn find_reachable(&self, protected: &[Digest], is_root: impl Fn(&str) -> bool) -> HashSet<Digest> {
+        let tagged = self.tags.iter().filter(|(name, _)| is_root(name)).map(|(_, tag)| tag.digest);
+        self.find_images(tagged.chain(protected.iter().copied()))
+    }
+
+    /// Returns the tags of former previews that can be deleted.
+    fn find_preview_tags(&self, policy: &Policy<'_>) -> Vec<String> {
+        let can_delete = |name: &str| {
+            policy.expired.contains(name) && !policy.in_use.contains(name) && !policy.is_immutable(name)
+        };
+        self.tags.keys().filter(|name| can_delete(name)).cloned().collect()
+    }
+
+    /// Returns the old tags without a manifest. A push that was interrupted by a garbage collection can leave
+    /// them.
+    fn find_dangling_tags(&self, policy: &Policy<'_>) -> Vec<String> {
+        let is_dangling = |tag: &TagEntry| {
+            !self.manifests.contains_key(&tag.digest) && self.is_past_grace(policy, &tag.digest, tag.pushed)
+        };
+        self.tags.iter().filter(|(_, tag)| is_dangling(tag)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the tags of attachments whose image is not among `kept_images`, once the grace periods of both
+    /// the image and the attachment are over.
+    fn find_orphaned_attachments(
+        &self,
+        policy: &Policy<'_>,
+        attachments: &Attachments<'_>,
+        kept_images: &HashSet<Digest>,
+    ) -> Vec<String> {
+        let mut orphans = Vec::new();
+        for (name, tag) in &self.tags {
+            let Some(image) = attachments.get(name.as_str()).and_then(|attachment| attachment.image) else {
+                continue;
+            };
+            // The image may be deleted already, so only its last use is known, and not the time of its push.
+            let is_image_gone =
+                !kept_images.contains(image) && self.is_past_grace(policy, image, SystemTime::UNIX_EPOCH);
+            if is_image_gone
+                && self.is_past_grace(policy, &tag.digest, tag.pushed)
+                && !policy.is_immutable(name)
+            {
+                orphans.push(name.clone());
+            }
+        }
+        orphans
+    }
+
+    /// Returns the blobs that none of `kept_manifests` refers to, and whose grace period is over.
+    fn find_unused_blobs(&self, policy: &Policy<'_>, kept_manifests: &HashSet<Digest>) -> BTreeSet<Digest> {
+        let kept = self.manifests.iter().filter(|(digest, _)| kept_manifests.contains(*digest));
+        let needed: HashSet<_> = kept.flat_map(|(_, manifest)| &manifest.dependencies).collect();
+        let unused = self
+            .blobs
+            .iter()
+            .filter(|(digest, time)| !needed.contains(digest) && self.is_past_grace(policy, digest, **time));
+        unused.map(|(digest, _)| *digest).collect()
+    }
+
+    /// Returns the tags that no retention rule keeps. The rules do not apply to attachments.
     fn find_expired_tags(&self, policy: &Policy<'_>, attachments: &Attachments<'_>) -> BTreeSet<String> {
         if policy.keep.is_empty() {
             return BTreeSet::new();

@@ -1,5 +1,11 @@
-//! Deletes the content of blobs that no repository contains, which means that no repository has a link to it.
-//! `links.rs` describes how this is coordinated with requests that link content at the same time.
+//! Second phase of garbage collection: deletes the *content* (the stored bytes) of blobs to which no
+//! repository has a link. Clients may link the same content at any time, so this takes four steps (`links.rs`
+//! has the clients' side):
+//!
+//! 1. List all content, and subtract the content that a link or an unfinished upload refers to.
+//! 2. *Condemn* the rest: write a marker object for each, which forbids new links to it.
+//! 3. Look for links again, because a request may have created one before the marker existed.
+//! 4. Delete the content that still has no link, and then its markers.
 
 use std::collections::{HashMap, HashSet};
 
@@ -23,8 +29,8 @@ impl Storage {
         dry_run: bool,
         stats: &mut GarbageStats,
     ) -> Result<(), StorageError> {
-        // A mark condemns content: no request links it any more. The mark is written after its content. Marks
-        // are listed first, so the content of each listed mark is either listed below or already deleted.
+        // Markers are listed before content. A marker is written after its content, so the content of each
+        // listed marker is either listed below or already deleted.
         let marks = self.objects.list(&layout::condemned_marks()).map_ok(|mark| mark.location);
         let marks: Vec<_> = marks.try_collect().await?;
         let mut unlinked = Sizes::new();
@@ -33,7 +39,7 @@ impl Storage {
             unlinked.extend(objects.try_collect::<Vec<_>>().await?);
         }
         if !dry_run {
-            // An interrupted garbage collection has deleted the content of these marks.
+            // Delete the markers without content, which an interrupted garbage collection has left.
             let needed: HashSet<_> = unlinked.keys().map(layout::condemned_mark).collect();
             self.objects
                 .delete_all(marks.into_iter().filter(|mark| !needed.contains(mark)).collect())
@@ -57,7 +63,8 @@ impl Storage {
     /// Removes from `content` what is still needed: content with a link that is not in `ignored`, and the
     /// content of unfinished uploads.
     async fn remove_linked(&self, content: &mut Sizes, ignored: &HashSet<Path>) -> Result<(), StorageError> {
-        // An upload is deleted after its content was linked. The links therefore have to be listed last.
+        // Uploads are listed before links. An upload is only deleted after its content was linked, so in this
+        // order, an upload that finishes meanwhile appears in at least one of the lists.
         let uploads = self.list_uploads().await?;
         content.retain(|path, _| layout::content_upload(path).is_none_or(|id| !uploads.contains(&id)));
         let mut walk = RepoWalk::new(None);
@@ -69,7 +76,7 @@ impl Storage {
                     content.remove(&target);
                 }
             }
-            // Version 1 stored manifests together with blobs.
+            // Version 1 of the store's layout kept the bytes of manifests as content, like blobs.
             let mut manifests = self.objects.list(&layout::manifests(&repo));
             while let Some(manifest) = manifests.try_next().await? {
                 if let Some(digest) = layout::find_digest(&manifest.location)
@@ -92,6 +99,7 @@ impl Storage {
         Ok((path, target))
     }
 
+    /// Returns the IDs of the unfinished uploads: those that have the object `uploads/ID/repo`.
     async fn list_uploads(&self) -> Result<HashSet<UploadId>, StorageError> {
         let uploads = self.objects.list(&layout::uploads()).try_filter_map(|object| async move {
             let id = object.location.parts().nth(1).and_then(|id| UploadId::parse(id.as_ref()).ok());
@@ -109,8 +117,8 @@ impl Storage {
         marked.try_collect().await
     }
 
-    /// Deletes the known links to deleted content. A known link leads from a digest to content that further
-    /// pushes of the same blob can use.
+    /// Removes deleted content from the index `known/`, which maps digests to content so that further pushes
+    /// of the same blob can share it.
     async fn forget_content(&self, deleted: &Sizes) -> Result<(), StorageError> {
         let known = self.objects.list(&layout::known_links()).map_ok(|link| self.follow_link(link));
         let known = known.try_buffer_unordered(PARALLEL_REQUESTS);
