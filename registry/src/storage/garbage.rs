@@ -43,7 +43,7 @@ pub struct GarbageOptions {
     pub expired: Vec<ExpiredTag>,
 }
 
-/// Tag that the cluster no longer needs in the repositories of a stack, because its preview was removed.
+/// Tag of a former preview, which the cluster no longer needs in the repositories of a stack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredTag {
     /// Name of the stack. Its repositories have this name, optionally followed by `/`, `-` or `_` and more.
