@@ -2,6 +2,7 @@
 //! small.
 
 use crate::convert::Invalid;
+use wharf_cluster::ids::Millis;
 use wharf_cluster::local_name::SEPARATOR;
 
 /// Longest name of a stack or service, in bytes.
@@ -21,8 +22,8 @@ pub(crate) const MAX_SERVICES: usize = 1024;
 pub(crate) const MAX_REPLICAS: u32 = 1_000_000;
 /// Largest number of ports in a range.
 pub(crate) const MAX_PORT_RANGE: usize = 1000;
-/// Longest duration in milliseconds: a year.
-pub(crate) const MAX_DURATION_MILLIS: u64 = 366 * 24 * 3600 * 1000;
+/// Longest duration: a year.
+pub(crate) const MAX_DURATION: Millis = Millis::from_days(366);
 
 /// Fails if a field `is_invalid`.
 pub(crate) fn reject_if(
@@ -108,7 +109,7 @@ pub fn check_count(field: &str, count: usize) -> Result<(), Invalid> {
     Ok(())
 }
 
-pub(crate) fn check_duration(field: &str, millis: u64) -> Result<u64, Invalid> {
-    reject_if(millis > MAX_DURATION_MILLIS, field, "is longer than a year")?;
-    Ok(millis)
+pub(crate) fn check_duration(field: &str, millis: u64) -> Result<Millis, Invalid> {
+    reject_if(Millis(millis) > MAX_DURATION, field, "is longer than a year")?;
+    Ok(Millis(millis))
 }

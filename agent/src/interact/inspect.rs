@@ -18,7 +18,7 @@ use super::{InteractionResult, TaskHandle};
 use crate::host::mount_table::{MountEntry, read_mounts};
 use crate::spec::{self, MountSource};
 use crate::tasks::lifecycle::SettingsChange;
-use crate::tasks::task::to_millis;
+use crate::tasks::task::to_timestamp;
 use crate::worker::{PreparedContainer, Worker};
 
 /// Sends the details of a running task, or of a standalone container, which may be stopped.
@@ -28,7 +28,7 @@ pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) 
     let mut details = match worker.runtime().inspect(&task_handle.container_id).await {
         Ok(running) => Live {
             pid: running.pid,
-            started: to_millis(running.started_at),
+            started: to_timestamp(running.started_at).0,
             paused: running.paused,
             cgroup: running.cgroup.display().to_string(),
             mounts: list_mounts(running.pid),

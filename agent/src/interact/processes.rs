@@ -10,7 +10,7 @@ use wharf_runtime::api::{InterfaceStats, ProcessInfo, RuntimeError, Stats};
 
 use super::frames::FrameSender;
 use super::{InteractionResult, TaskHandle, run_blocking};
-use crate::tasks::task::to_millis;
+use crate::tasks::task::to_timestamp;
 
 /// Interval at which the used resources are sent.
 const STATS_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ fn to_message(process: ProcessInfo, users: &mut BTreeMap<u32, String>) -> Proces
         group: process.group,
         session: process.session,
         terminal: process.terminal,
-        started: to_millis(process.started_at),
+        started: to_timestamp(process.started_at).0,
         virtual_memory: process.virtual_memory,
         nice: process.nice,
         threads: process.threads,

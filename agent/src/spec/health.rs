@@ -1,6 +1,7 @@
 //! Determines a container's health check: the task's, the image's, or the image's command with the task's
 //! intervals.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{ContainerSpec, HealthCheck, HealthTest};
 use wharf_image::{Healthcheck, ImageConfig};
 
@@ -13,12 +14,12 @@ pub fn find_health_check(spec: &ContainerSpec, image: &ImageConfig) -> Option<He
         (Some(own), _) => own.clone(),
         (None, image_check) => image_check?,
     };
-    // Apply Docker's defaults, in milliseconds.
+    // Apply Docker's defaults.
     (check.test != HealthTest::Disabled).then(|| HealthCheck {
-        interval: value_or(check.interval, 30_000),
-        timeout: value_or(check.timeout, 30_000),
+        interval: value_or(check.interval, Millis::from_secs(30)),
+        timeout: value_or(check.timeout, Millis::from_secs(30)),
         retries: if check.retries == 0 { 3 } else { check.retries },
-        start_interval: value_or(check.start_interval, 5_000),
+        start_interval: value_or(check.start_interval, Millis::from_secs(5)),
         ..check
     })
 }
@@ -36,8 +37,8 @@ fn merge(own: &HealthCheck, image_check: HealthCheck) -> HealthCheck {
 }
 
 /// Returns the default for 0, which means that no value is specified.
-fn value_or(value: u64, default: u64) -> u64 {
-    if value == 0 { default } else { value }
+fn value_or(value: Millis, default: Millis) -> Millis {
+    if value.is_zero() { default } else { value }
 }
 
 /// Converts the health check of an image. A check in an unknown form counts as disabled.
@@ -47,7 +48,7 @@ fn convert_image_check(check: &Healthcheck) -> HealthCheck {
         Some((first, words)) if first == "CMD" && !words.is_empty() => HealthTest::Exec(words.into()),
         _ => HealthTest::Disabled,
     };
-    let millis = |nanos: u64| nanos.div_ceil(1_000_000);
+    let millis = |nanos: u64| Millis(nanos.div_ceil(1_000_000));
     HealthCheck {
         test,
         interval: millis(check.interval),

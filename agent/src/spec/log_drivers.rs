@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use wharf_cluster::ids::Millis;
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
@@ -55,9 +56,9 @@ impl<'a> DriverOptions<'a> {
         self.parse(key, default, |text| text.parse().ok())
     }
 
-    /// Parses a duration, and returns milliseconds.
-    fn parse_millis(&self, key: &str, default: u64) -> Result<u64> {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).ok();
+    /// Parses a duration.
+    fn parse_millis(&self, key: &str, default: Millis) -> Result<Millis> {
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).ok().map(Millis);
         self.parse(key, default, |text| humantime::parse_duration(text).ok().and_then(millis))
     }
 
@@ -130,7 +131,7 @@ impl<'a> DriverOptions<'a> {
             max_retries: self.parse_number("fluentd-max-retries", default.max_retries)?,
             sub_second: self.parse_flag("fluentd-sub-second-precision")?,
             acknowledged: self.parse_flag("fluentd-request-ack")?,
-            timeout: self.parse_millis("fluentd-write-timeout", default.timeout)?.max(1),
+            timeout: self.parse_millis("fluentd-write-timeout", default.timeout)?.max(Millis(1)),
         })
     }
 
@@ -163,7 +164,7 @@ impl<'a> DriverOptions<'a> {
             compression,
             level,
             max_reconnects: self.parse_number("gelf-tcp-max-reconnect", default.max_reconnects)?,
-            reconnect_delay: u64::from(delay_seconds) * 1000,
+            reconnect_delay: Millis::from_secs(delay_seconds.into()),
         })
     }
 
@@ -200,7 +201,7 @@ impl<'a> DriverOptions<'a> {
             labels: labels.collect(),
             batch_wait: self.parse_millis("loki-batch-wait", default.batch_wait)?,
             batch_size: self.parse("loki-batch-size", default.batch_size, parse_bytes)?,
-            timeout: self.parse_millis("loki-timeout", default.timeout)?.max(1),
+            timeout: self.parse_millis("loki-timeout", default.timeout)?.max(Millis(1)),
             retries: self.parse_number("loki-retries", default.retries)?,
             min_backoff: self.parse_millis("loki-min-backoff", default.min_backoff)?,
             max_backoff: self.parse_millis("loki-max-backoff", default.max_backoff)?,
@@ -328,7 +329,7 @@ mod tests {
         );
         assert_eq!(loki.authorization.as_deref(), Some("Basic NzpwQHNz"));
         let labels = given(&[("com_example_team", "a"), ("job", "web"), ("where", "shop/web.1")]);
-        assert_eq!((loki.labels, loki.batch_wait, loki.batch_size), (labels, 5000, 400 << 10));
+        assert_eq!((loki.labels, loki.batch_wait, loki.batch_size), (labels, Millis(5000), 400 << 10));
         for wrong in ["logs:3100", "ftp://logs", "http://logs:3100/a b", "http://logs\r\nX: y"] {
             let options = given(&[("loki-url", wrong)]);
             assert!(DriverOptions(&options).parse_loki(BTreeMap::new(), str::to_owned).is_err(), "{wrong}");

@@ -3,7 +3,7 @@
 
 use super::*;
 use std::collections::BTreeMap;
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::ids::{Millis, TaskId};
 use wharf_cluster::model::{
     DesiredState, Dns, HealthCheck, HealthTest, Isolation, KernelSettings, Mount, MountKind, Reservation,
     Resources, Ulimit,
@@ -209,12 +209,21 @@ fn the_images_health_check_is_used_unless_the_task_replaces_it() {
         Some(Healthcheck { test: words("CMD /check"), interval: 2_000_000_000, ..Healthcheck::default() });
     let check = find_health_check(&spec, &image).unwrap();
     assert_eq!(check.test, HealthTest::Exec(words("/check")));
-    assert_eq!((check.interval, check.timeout, check.retries, check.start_period), (2000, 30_000, 3, 0));
-    let own = HealthCheck { test: HealthTest::Image, interval: 500, timeout: 0, retries: 7, ..check.clone() };
+    assert_eq!(
+        (check.interval, check.timeout, check.retries, check.start_period),
+        (Millis(2000), Millis(30_000), 3, Millis(0))
+    );
+    let own = HealthCheck {
+        test: HealthTest::Image,
+        interval: Millis(500),
+        timeout: Millis(0),
+        retries: 7,
+        ..check.clone()
+    };
     spec.healthcheck = Some(own);
     let merged = find_health_check(&spec, &image).unwrap();
-    assert_eq!((merged.test, merged.interval), (HealthTest::Exec(words("/check")), 500));
-    assert_eq!((merged.timeout, merged.retries), (30_000, 7));
+    assert_eq!((merged.test, merged.interval), (HealthTest::Exec(words("/check")), Millis(500)));
+    assert_eq!((merged.timeout, merged.retries), (Millis(30_000), 7));
     assert_eq!(find_health_check(&spec, &ImageConfig::default()), None, "there is no check");
     spec.healthcheck = Some(HealthCheck { test: HealthTest::Disabled, ..check });
     assert_eq!(find_health_check(&spec, &image), None);

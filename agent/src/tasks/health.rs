@@ -91,7 +91,7 @@ impl HealthMonitor {
             if self.pauses.has_changed().unwrap_or(false) {
                 continue;
             }
-            let failure = describe_failure(&output, Duration::from_millis(self.check.timeout));
+            let failure = describe_failure(&output, self.check.timeout.to_duration());
             let health = tracker.record(age, failure.is_none());
             self.log_result(started, &output, failure.as_deref(), tracker.failures());
             if let Some(reason) = &failure {
@@ -118,7 +118,7 @@ impl HealthMonitor {
         // Because of `is_read_only`, a check that takes too long can reap its killed child processes before
         // it is killed.
         let command = ExecSpec { is_read_only: true, ..ExecSpec::new(args) };
-        self.runtime.exec(&self.id, command, Duration::from_millis(self.check.timeout)).await
+        self.runtime.exec(&self.id, command, self.check.timeout.to_duration()).await
     }
 
     /// Adds a result to the log for users.

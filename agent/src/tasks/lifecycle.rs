@@ -39,8 +39,8 @@ const STABLE_TIME: Duration = Duration::from_secs(10);
 pub struct ContainerRecord {
     /// State that is reported to the controllers.
     pub state: ContainerState,
-    /// Time of the last start, in milliseconds since 1970. Before the first start, the time of the creation.
-    pub started: u64,
+    /// Time of the last start. Before the first start, the time of the creation.
+    pub started: Timestamp,
     /// Set if a user has stopped the program since its last start.
     pub is_stopped_by_user: bool,
     /// Delay before the last restart by the restart policy; 0 if there was none since the last start by a
@@ -115,9 +115,9 @@ impl ContainerRestartPolicy {
 }
 
 impl ContainerRecord {
-    /// Creates the record of a new container. `at` is the time in milliseconds since 1970.
+    /// Creates the record of a new container. `at` is the time of its creation.
     #[must_use]
-    pub fn new(at: u64) -> Self {
+    pub fn new(at: Timestamp) -> Self {
         ContainerRecord { started: at, ..ContainerRecord::default() }
     }
 
@@ -127,10 +127,10 @@ impl ContainerRecord {
         &mut self,
         policy: ContainerRestartPolicy,
         code: i32,
-        finished: u64,
+        finished: Timestamp,
         ran_for: Duration,
     ) {
-        self.state.finished = Some(Timestamp(finished));
+        self.state.finished = Some(finished);
         self.state.health = None;
         if policy.restarts_after_exit(self, code) {
             let is_first = self.restart_delay.is_zero() || ran_for >= STABLE_TIME;
@@ -251,7 +251,7 @@ mod tests {
     }
 
     fn running() -> ContainerRecord {
-        let mut record = ContainerRecord::new(1);
+        let mut record = ContainerRecord::new(Timestamp(1));
         record.state.phase = ContainerPhase::Running;
         record
     }
@@ -272,14 +272,17 @@ mod tests {
         ];
         for (mode, code, is_stopped_by_user, restarts, starts) in cases {
             let mut record = ContainerRecord { is_stopped_by_user, ..running() };
-            record.record_exit(policy(mode), code, 2, SHORT);
+            record.record_exit(policy(mode), code, Timestamp(2), SHORT);
             let expected = if restarts { ContainerPhase::Restarting } else { ContainerPhase::Exited };
             assert_eq!(record.state.phase, expected, "{mode:?}, {code}, {is_stopped_by_user}");
             record.record_node_start(policy(mode), code);
             let expected = if starts { ContainerPhase::Restarting } else { ContainerPhase::Exited };
             assert_eq!(record.state.phase, expected, "{mode:?}, {code}, {is_stopped_by_user}");
         }
-        assert!(!policy(Always).starts_with_node(&ContainerRecord::new(1), 0), "it was never started");
+        assert!(
+            !policy(Always).starts_with_node(&ContainerRecord::new(Timestamp(1)), 0),
+            "it was never started"
+        );
     }
 
     #[test]
@@ -287,7 +290,7 @@ mod tests {
         let mut record = running();
         let always = policy(ContainerRestart::Always);
         let mut delay_after = |ran_for| {
-            record.record_exit(always, 1, 2, ran_for);
+            record.record_exit(always, 1, Timestamp(2), ran_for);
             record.restart_delay.as_millis()
         };
         assert_eq!([SHORT; 4].map(&mut delay_after), [100, 200, 400, 800]);
@@ -302,7 +305,7 @@ mod tests {
         let mut record = running();
         let twice = ContainerRestartPolicy { mode: ContainerRestart::OnFailure, max_retries: 2 };
         let phases = [(); 3].map(|()| {
-            record.record_exit(twice, 1, 2, SHORT);
+            record.record_exit(twice, 1, Timestamp(2), SHORT);
             record.state.phase
         });
         assert_eq!(phases, [ContainerPhase::Restarting, ContainerPhase::Restarting, ContainerPhase::Exited]);

@@ -4,49 +4,47 @@
 
 use std::time::Duration;
 
-use wharf_cluster::ids::to_millis;
+use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{RestartCondition, RestartPolicy, TaskState};
 use wharf_cluster::orchestrator::calculate_restart_delay;
 
-/// Restarts of a task's program by its node. All times are in milliseconds since 1970.
+/// Restarts of a task's program by its node.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRestarts {
-    times: Vec<u64>,
+    times: Vec<Timestamp>,
     /// Delay before the last restart.
-    last_delay: Option<u64>,
+    last_delay: Option<Duration>,
 }
 
 impl LocalRestarts {
     /// Returns when the program may start again; `None` if the policy allows no restart. The task has `ended`
-    /// in this state, after its program ran for `run_time` milliseconds.
+    /// in this state, after its program ran for `run_time`.
     #[must_use]
     pub fn find_next_start(
         &self,
         policy: &RestartPolicy,
         state: TaskState,
-        ended: u64,
-        run_time: u64,
-    ) -> Option<u64> {
+        ended: Timestamp,
+        run_time: Duration,
+    ) -> Option<Timestamp> {
         let is_restarted = match policy.condition {
             RestartCondition::None => false,
             RestartCondition::OnFailure => state == TaskState::Failed,
             RestartCondition::Any => matches!(state, TaskState::Failed | TaskState::Complete),
         };
-        let is_counted = |time: &&u64| policy.window == 0 || ended.saturating_sub(**time) < policy.window;
+        let is_counted = |time: &&Timestamp| {
+            policy.window.is_zero() || ended.duration_since(**time) < policy.window.to_duration()
+        };
         let restarts = self.times.iter().filter(is_counted).count();
         let is_allowed = is_restarted && policy.max_attempts.is_none_or(|max| restarts < max as usize);
-        let delay = calculate_restart_delay(
-            Duration::from_millis(policy.delay),
-            Duration::from_millis(run_time),
-            self.last_delay.map(Duration::from_millis),
-        );
-        is_allowed.then(|| ended + to_millis(delay))
+        let delay = calculate_restart_delay(policy.delay.to_duration(), run_time, self.last_delay);
+        is_allowed.then(|| ended.plus(delay))
     }
 
     /// Records a restart `now`, after an end at `ended`.
-    pub fn record(&mut self, now: u64, ended: u64) {
+    pub fn record(&mut self, now: Timestamp, ended: Timestamp) {
         self.times.push(now);
-        self.last_delay = Some(now.saturating_sub(ended));
+        self.last_delay = Some(now.duration_since(ended));
     }
 
     /// Describes the restarts for users; empty if there were none.
@@ -63,9 +61,10 @@ impl LocalRestarts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wharf_cluster::ids::Millis;
 
     fn policy(condition: RestartCondition, max_attempts: Option<u32>) -> RestartPolicy {
-        RestartPolicy { condition, delay: 0, max_attempts, window: 0 }
+        RestartPolicy { condition, delay: Millis(0), max_attempts, window: Millis(0) }
     }
 
     #[test]
@@ -82,7 +81,12 @@ mod tests {
         for (condition, state, expected) in
             cases.into_iter().chain([(None, Failed, false), (Any, Rejected, false)])
         {
-            let next = restarts.find_next_start(&policy(condition, Option::None), state, 5, 0);
+            let next = restarts.find_next_start(
+                &policy(condition, Option::None),
+                state,
+                Timestamp(5),
+                Duration::ZERO,
+            );
             assert_eq!(next.is_some(), expected, "{condition:?}, {state}");
         }
     }
@@ -91,22 +95,25 @@ mod tests {
     fn restarts_are_delayed_and_counted() {
         let mut restarts = LocalRestarts::default();
         let twice = policy(RestartCondition::Any, Some(2));
-        let mut now = 0;
+        let mut now = Timestamp(0);
+        let short_run = Duration::from_millis(10);
         for expected in [1_000, 2_000] {
-            let next = restarts.find_next_start(&twice, TaskState::Failed, now, 10).unwrap();
-            assert_eq!(next - now, expected);
+            let next = restarts.find_next_start(&twice, TaskState::Failed, now, short_run).unwrap();
+            assert_eq!(next.millis_since(now), expected);
             restarts.record(next, now);
             now = next;
         }
-        assert_eq!(restarts.find_next_start(&twice, TaskState::Failed, now, 10), None);
+        assert_eq!(restarts.find_next_start(&twice, TaskState::Failed, now, short_run), None);
         assert_eq!(restarts.describe(), "restarted 2 times by its node while no controller answered");
         let always = policy(RestartCondition::Any, None);
         assert_eq!(
-            restarts.find_next_start(&always, TaskState::Failed, now, 60_000),
+            restarts.find_next_start(&always, TaskState::Failed, now, Duration::from_secs(60)),
             Some(now),
             "it was stable"
         );
-        let window = RestartPolicy { window: 1_000, ..twice };
-        assert!(restarts.find_next_start(&window, TaskState::Failed, now + 1_000, 10).is_some());
+        let window = RestartPolicy { window: Millis(1_000), ..twice };
+        assert!(
+            restarts.find_next_start(&window, TaskState::Failed, now.plus_millis(1_000), short_run).is_some()
+        );
     }
 }

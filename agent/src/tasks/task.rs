@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_cluster::model::{
     AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
     NetworkMode, PublishedPort, Resources, RestartPolicy, TaskState,
@@ -225,9 +225,8 @@ fn set_default_hostname(spec: &mut ContainerSpec, task: TaskId) {
 pub struct Status {
     /// State.
     pub state: TaskState,
-    /// Time at which the task reached the state, in milliseconds since 1970. For a standalone container, the
-    /// time of its last start.
-    pub at: u64,
+    /// Time at which the task reached the state. For a standalone container, the time of its last start.
+    pub at: Timestamp,
     /// Reason, for users; often empty.
     pub message: String,
     /// Exit status of the container. For a standalone container, the status of its last exit, unless it runs
@@ -263,7 +262,7 @@ pub struct Status {
 impl Status {
     /// Creates a status for a state that is reached now.
     pub fn new(state: TaskState, message: impl Into<String>) -> Self {
-        Status { state, at: now_millis(), message: message.into(), ..Status::default() }
+        Status { state, at: now(), message: message.into(), ..Status::default() }
     }
 
     /// Returns whether the program has ended, or has not been started yet, so that the log is complete for
@@ -278,7 +277,7 @@ impl Status {
         v1::TaskReport {
             task: task.to_string(),
             state: self.state.name().to_owned(),
-            at: self.at,
+            at: self.at.0,
             message: self.message.clone(),
             exit_code: self.exit.map(|exit| exit.code),
             oom_killed: self.exit.is_some_and(|exit| exit.oom_killed),
@@ -296,14 +295,19 @@ impl Status {
     }
 }
 
-/// Returns the current time in milliseconds since 1970.
-pub(crate) fn now_millis() -> u64 {
-    to_millis(SystemTime::now())
+/// Returns the current time by this node's clock.
+pub(crate) fn now() -> Timestamp {
+    to_timestamp(SystemTime::now())
 }
 
-/// Converts a time into milliseconds since 1970.
-pub(crate) fn to_millis(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+/// Returns the current time in milliseconds since 1970, for gRPC messages and the usage history.
+pub(crate) fn now_millis() -> u64 {
+    now().0
+}
+
+/// Converts a system time. Times before 1970 become 0.
+pub(crate) fn to_timestamp(time: SystemTime) -> Timestamp {
+    Timestamp(0).plus(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -316,8 +320,12 @@ mod tests {
         let earlier = r#"{"state":"Running","at":5,"message":"","exit":null,"pid":7,"ports":[[30000,80]]}"#;
         let status: Status = serde_json::from_str(earlier).unwrap();
         let port = PublishedPort { published: 30_000, target: 80, binding: PortBinding::default() };
-        let expected =
-            Status { at: 5, pid: Some(7), ports: vec![port], ..Status::new(TaskState::Running, "") };
+        let expected = Status {
+            at: Timestamp(5),
+            pid: Some(7),
+            ports: vec![port],
+            ..Status::new(TaskState::Running, "")
+        };
         assert_eq!(status, expected);
         assert!(!status.has_ended());
     }

@@ -9,7 +9,7 @@ use wharf_files::if_exists;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::SavedCopy;
 
-use crate::tasks::task::to_millis;
+use crate::tasks::task::to_timestamp;
 
 /// Directory of the snapshots in the directory of their volume. This name is stored on the disks of nodes.
 const SNAPSHOTS_DIR: &str = "snapshots";
@@ -35,7 +35,7 @@ impl Snapshots {
             Ok(SavedCopy {
                 volume: self.volume.clone(),
                 id,
-                created: to_millis(created),
+                created: to_timestamp(created).0,
                 ..SavedCopy::default()
             })
         };

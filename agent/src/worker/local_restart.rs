@@ -5,13 +5,12 @@
 //! from an end. If one of them answers before the program runs again, the end is reported, and the
 //! controllers decide.
 
-use std::time::Duration;
-
+use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{DesiredState, TaskState};
 
 use super::runner::Runner;
 use crate::tasks::next_step::{Observed, ObservedContainer};
-use crate::tasks::task::{Status, TaskAssignment, now_millis};
+use crate::tasks::task::{Status, TaskAssignment, now};
 
 impl Runner {
     /// Waits until the program of an ended task may start again without controllers, and then resets the
@@ -37,7 +36,7 @@ impl Runner {
             _ = self.assignment.changed() => return true,
             () = async {
                 worker.wait_until_controllers_are_missing().await;
-                tokio::time::sleep(Duration::from_millis(start.saturating_sub(now_millis()))).await;
+                tokio::time::sleep(start.duration_since(now())).await;
             } => {}
         }
         // A controller that has received the end may have created a successor. With local volumes only, that
@@ -48,7 +47,7 @@ impl Runner {
             return worker.is_connected();
         }
         tracing::info!(task = %self.id, name = task.name, "no controller answers: starting an ended task again");
-        self.local_restarts.record(now_millis(), status.at);
+        self.local_restarts.record(now(), status.at);
         self.is_restarting = true;
         self.exit = None;
         self.started = None;
@@ -60,7 +59,7 @@ impl Runner {
 
     /// Returns the status of an ended task, and when it may start again without controllers. Returns `None`
     /// if it may not.
-    fn find_local_start(&self, task: &TaskAssignment) -> Option<(Status, u64)> {
+    fn find_local_start(&self, task: &TaskAssignment) -> Option<(Status, Timestamp)> {
         let policy = task.restart.as_ref()?;
         if task.desired != DesiredState::Running || task.moving.is_some() {
             return None;
@@ -68,7 +67,7 @@ impl Runner {
         let status = self.worker.status(self.id)?;
         let run_time =
             self.exit.as_ref().and_then(|exit| exit.finished_at.duration_since(exit.started_at).ok());
-        let run_time = run_time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let run_time = run_time.unwrap_or_default();
         let start = self.local_restarts.find_next_start(policy, status.state, status.at, run_time)?;
         self.worker.may_restart_tasks().then_some((status, start))
     }

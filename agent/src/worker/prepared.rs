@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use wharf_cluster::ids::{Millis, Timestamp};
 use wharf_cluster::model::{HealthCheck, Hooks, PublishedPort};
 use wharf_files::{Durability, write_atomically};
 use wharf_runtime::api::{CreateRequest, LogOptions};
@@ -28,8 +29,8 @@ pub struct PreparedContainer {
     pub log: LogOptions,
     /// Signal that asks the container to stop.
     pub stop_signal: i32,
-    /// Grace period for the stop, in milliseconds.
-    pub stop_grace: u64,
+    /// Grace period for the stop.
+    pub stop_grace: Millis,
     /// Health check, if any.
     pub health: Option<HealthCheck>,
     /// Commands that run inside the container after its start and before its stop.
@@ -64,8 +65,8 @@ pub struct PreparedContainer {
 /// Progress of a container's `pre_stop` hooks. They run within its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StopHooks {
-    /// Start of the first hook, in milliseconds since 1970.
-    pub(super) started: u64,
+    /// Start of the first hook.
+    pub(super) started: Timestamp,
     /// Number of hooks that have run.
     pub(super) finished: usize,
 }

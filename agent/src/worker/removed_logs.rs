@@ -10,26 +10,26 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_files::{Durability, write_atomically};
-use wharf_proto::history::DAY;
 use wharf_proto::v1::RemovedLog;
 use wharf_runtime::logs::{Cursor, Start};
 
 use super::Worker;
 use crate::host::disk::is_disk_full;
-use crate::tasks::task::{TaskAssignment, now_millis};
+use crate::tasks::task::{TaskAssignment, now};
 
 /// Name of the record in the directory of a log. The number is the version of its format.
 const RECORD_FILE: &str = "removed.1";
-/// Limits for the logs of a node: their age in milliseconds, their number, and their size.
-const MAX_AGE: u64 = 7 * DAY;
+/// Limits for the logs of a node: their age, their number, and their size.
+const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 const MAX_LOGS: usize = 500;
 const MAX_BYTES: u64 = 256 << 20;
 
@@ -91,7 +91,7 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
         service: task.service.clone(),
         stack: origin.stack.clone(),
         service_created: origin.service_created,
-        removed: now_millis(),
+        removed: now().0,
         node_id: String::new(),
     })
 }
@@ -99,10 +99,10 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
 /// Returns the logs to evict: the expired ones, and then further logs until the limits are kept. Each
 /// eviction takes the stack with the largest share, in it the service with the largest share, and of that
 /// service the oldest log. So a service that fails again and again does not evict the logs of other services.
-fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) -> Vec<TaskId> {
+fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: Timestamp, max_bytes: u64) -> Vec<TaskId> {
     let complete = logs.iter().filter_map(|(id, log)| Some((*id, &log.record, log.bytes?)));
     let (expired, mut kept): (Vec<_>, Vec<_>) =
-        complete.partition(|(_, record, _)| now.saturating_sub(record.removed) > MAX_AGE);
+        complete.partition(|(_, record, _)| now.duration_since(Timestamp(record.removed)) > MAX_AGE);
     let mut surplus: Vec<TaskId> = expired.into_iter().map(|(id, ..)| id).collect();
     loop {
         let is_too_large = kept.iter().map(|(.., bytes)| bytes).sum::<u64>() > max_bytes;
@@ -186,7 +186,7 @@ impl Worker {
         let max_bytes = if is_disk_full(&self.components.node_config.data_dir).await { 0 } else { MAX_BYTES };
         let surplus = {
             let mut logs = self.removed_logs.logs.lock();
-            let surplus = select_surplus(&logs, now_millis(), max_bytes);
+            let surplus = select_surplus(&logs, now(), max_bytes);
             logs.retain(|id, _| !surplus.contains(id));
             surplus
         };
@@ -215,8 +215,9 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wharf_proto::history::DAY;
 
-    const NOW: u64 = 100 * DAY;
+    const NOW: Timestamp = Timestamp(100 * DAY);
 
     /// Returns logs with the ids from 0 on. Each has a service, an age and a size.
     fn create_logs<'a>(
@@ -225,7 +226,7 @@ mod tests {
         let create = |(service, age, bytes): (&str, u64, Option<u64>)| {
             let stack = service.split('/').next().unwrap().to_owned();
             let service = service.to_owned();
-            let removed = NOW - age;
+            let removed = NOW.0 - age;
             KeptLog { record: RemovedLog { stack, service, removed, ..RemovedLog::default() }, bytes }
         };
         (0..).map(TaskId).zip(logs.into_iter().map(create)).collect()
@@ -256,7 +257,7 @@ mod tests {
     #[test]
     fn a_log_with_a_damaged_record_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
-        let whole = RemovedLog { removed: NOW, ..RemovedLog::default() }.encode_to_vec();
+        let whole = RemovedLog { removed: NOW.0, ..RemovedLog::default() }.encode_to_vec();
         for (id, content) in [("1", &whole[..]), ("2", &[0, 0, 0]), ("3", &[])] {
             fs::create_dir(directory.path().join(id)).unwrap();
             fs::write(directory.path().join(id).join(RECORD_FILE), content).unwrap();

@@ -23,7 +23,7 @@ use crate::error::format_error;
 use crate::tasks::lifecycle::ContainerRecord;
 use crate::tasks::local_restart::LocalRestarts;
 use crate::tasks::next_step::{Observed, ObservedContainer, ProgramGoal, Step, next_step};
-use crate::tasks::task::{Status, TaskAssignment, now_millis, to_millis};
+use crate::tasks::task::{Status, TaskAssignment, now, to_timestamp};
 
 /// Delays between retries of operations that failed because of a problem on the node.
 const RETRY_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
@@ -458,7 +458,7 @@ impl Runner {
         let mut status = Status::new(state, message);
         status.unhealthy = cause == FailureCause::Unhealthy;
         if let Some(exit) = &self.exit {
-            status.at = to_millis(exit.finished_at);
+            status.at = to_timestamp(exit.finished_at);
             status.exit = Some(convert_exit(exit));
         }
         self.worker.add_node_trouble(&mut status, cause).await;
@@ -487,7 +487,7 @@ impl Runner {
         };
         match cleaned {
             Ok(()) => {
-                self.worker.retain_log(self.id, now_millis()).await;
+                self.worker.retain_log(self.id, now()).await;
                 // The program may have written to a directory just before its end.
                 let task = self.assignment.borrow().0.clone();
                 self.worker.release_directories(self.id, task.as_deref()).await;
@@ -529,7 +529,7 @@ impl Runner {
 /// Returns the stop signal and the grace period of a container.
 pub(super) fn find_stop_settings(prepared: Option<&PreparedContainer>) -> (i32, Duration) {
     match prepared {
-        Some(prepared) => (prepared.stop_signal, Duration::from_millis(prepared.stop_grace)),
+        Some(prepared) => (prepared.stop_signal, prepared.stop_grace.to_duration()),
         None => (libc::SIGTERM, DEFAULT_GRACE),
     }
 }

@@ -149,7 +149,7 @@ fn exit_codes_and_signals_are_reported() {
         // The exit code of a killed process is 128 plus the number of the signal.
         assert_eq!((exit.code, exit.signal, exit.oom_killed), (139, Some(11), false));
         let since = before.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis();
-        assert!(u128::from(status.at) >= since, "the time of the end is reported");
+        assert!(u128::from(status.at.0) >= since, "the time of the end is reported");
         let status = agent.wait_for_state(2, TaskState::Failed).await;
         let exit = status.exit.unwrap();
         assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), true));

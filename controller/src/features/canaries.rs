@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// cluster.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
 /// While the verdict is open, its message is proposed at most once in this fraction of the rollout's age.
-const RENEWAL_DIVISOR: u64 = 10;
+const RENEWAL_DIVISOR: u32 = 10;
 /// A canary is promoted only if at most this fraction (a tenth) of the nodes has not answered.
 const MISSING_DIVISOR: usize = 10;
 
@@ -64,9 +64,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
             };
             // A canary may wait for days, and each command is written to the disks of all controllers.
             if let Command::JudgeCanary { verdict: CanaryVerdict::Open, message, .. } = &command {
-                let interval = now.millis_since(rollout.started) / RENEWAL_DIVISOR;
-                let is_due =
-                    last_proposed.get(&service.id).is_none_or(|last| last.plus_millis(interval) <= now);
+                let interval = now.duration_since(rollout.started) / RENEWAL_DIVISOR;
+                let is_due = last_proposed.get(&service.id).is_none_or(|last| last.plus(interval) <= now);
                 if !is_due || *message == rollout.message {
                     continue;
                 }

@@ -4,7 +4,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use tonic::Code;
-use wharf_cluster::{access::Rights, model::RUN_STACK};
+use wharf_cluster::{
+    access::Rights,
+    ids::{Timestamp, to_millis},
+    model::RUN_STACK,
+};
 use wharf_problems::{
     describe_lost_leader, find_backup_problem, find_controller_problems, find_ended_server,
     find_node_problem, find_service_problem, list_at_once, select_problems, select_suspects,
@@ -80,7 +84,7 @@ async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> 
     let volumes: Vec<Volume> = client.list(&select(Kind::Volume)).await?;
     let services: Vec<Service> = client.list(&select(Kind::Service)).await?;
     let events: Vec<Event> = client.list(&select(Kind::Event)).await?;
-    let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let now = Timestamp(to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()));
     let mut tasks: Vec<Task> =
         client.list(&GetRequest { stack: RUN_STACK.to_owned(), ..select(Kind::Task) }).await?;
     for suspect in select_suspects(&services, &events, now).into_iter().take(MAX_SUSPECTS) {

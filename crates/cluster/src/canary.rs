@@ -144,7 +144,7 @@ fn decide(
         times.old.bad
     );
     let start = find_start(state, service);
-    let has_lasted = start.is_some_and(|start| start.plus_millis(settings.duration) <= now);
+    let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
     let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {
@@ -162,7 +162,7 @@ fn decide(
     } else if let Some(reason) = explain_manual_promotion(state, service) {
         format!("waits for wharf rollout promote {}, because {reason}", service.name)
     } else if !has_lasted {
-        format!("runs for {}", format_duration(Duration::from_millis(settings.duration)))
+        format!("runs for {}", format_duration(settings.duration.to_duration()))
     } else if *is_partial {
         "waits for the figures of nodes that do not answer".to_owned()
     } else if !has_enough_requests {

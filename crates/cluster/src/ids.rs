@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr, time::Duration};
 use thiserror::Error;
 
+pub use wharf_units::Millis;
+
 /// Error for a string that is not an identifier.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("\"{0}\" is not an id: ids have 1 to 13 digits and lowercase letters")]
@@ -89,8 +91,8 @@ pub struct Timestamp(pub u64);
 impl Timestamp {
     /// Returns the time `duration` later.
     #[must_use]
-    pub fn plus(self, duration: Duration) -> Self {
-        self.plus_millis(to_millis(duration))
+    pub fn plus(self, duration: impl Into<Millis>) -> Self {
+        self.plus_millis(duration.into().0)
     }
 
     /// Returns the time `duration` earlier, or the epoch if that is later.
@@ -105,7 +107,13 @@ impl Timestamp {
         Duration::from_millis(self.millis_since(earlier))
     }
 
-    /// Returns the time `millis` later, for the durations in specs and messages.
+    /// Returns the time between this time and `other`, whichever is earlier.
+    #[must_use]
+    pub fn abs_diff(self, other: Timestamp) -> Duration {
+        Duration::from_millis(self.0.abs_diff(other.0))
+    }
+
+    /// Returns the time `millis` later, for the numbers in gRPC messages.
     #[must_use]
     pub fn plus_millis(self, millis: u64) -> Self {
         Timestamp(self.0.saturating_add(millis))
@@ -118,8 +126,8 @@ impl Timestamp {
     }
 }
 
-/// Converts a duration to the unit of stored data and messages.
+/// Converts a duration to milliseconds, for the numbers in gRPC messages.
 #[must_use]
 pub fn to_millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    Millis::from(duration).0
 }

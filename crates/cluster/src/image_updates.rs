@@ -121,7 +121,7 @@ pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assess
 pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let policy = find_active_policy(state, service)?;
     let postponed = service.image_history.postponed.as_ref();
-    if postponed.is_some_and(|failure| now < failure.at.plus_millis(policy.interval)) {
+    if postponed.is_some_and(|failure| now < failure.at.plus(policy.interval)) {
         return None;
     }
     let assessment = assess_images(state, service, &policy, now);
@@ -137,7 +137,7 @@ pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     // The delay doubles, because a registry may refuse a client for its many requests.
     let retry =
         history.unanswered.as_ref().map(|failure| failure.at.duration_since(failure.since).max(RETRY_DELAY));
-    let interval = Duration::from_millis(policy.interval);
+    let interval = policy.interval.to_duration();
     let delay = retry.map_or(interval, |retry| retry.min(interval));
     history.checked == Timestamp(0)
         || history.checked.plus(delay) <= now
@@ -178,7 +178,8 @@ pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[Stri
     // candidates. Otherwise, frequent releases would keep every version from reaching that age.
     let is_aging = |tag: &&&str| {
         let mut candidates = service.image_history.candidates.iter();
-        policy.min_age > 0 && candidates.any(|candidate| ImageParts::split(&candidate.image).tag == **tag)
+        !policy.min_age.is_zero()
+            && candidates.any(|candidate| ImageParts::split(&candidate.image).tag == **tag)
     };
     let aging: Vec<&&str> = successors.iter().skip(1).filter(is_aging).collect();
     let oldest = &aging[aging.len().saturating_sub(MAX_VERSIONS - 1)..];
@@ -260,7 +261,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
             .with_remedy(write_update_command(state, service, &best.image));
     }
-    let find_start = |candidate: &ImageCandidate| candidate.seen.plus_millis(policy.min_age);
+    let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
     let Some(next) = usable.iter().find(|candidate| find_start(candidate) <= now) else {
         let first = usable.iter().min_by_key(|candidate| candidate.seen).unwrap_or(best);
         let message = format!("it is old enough at {}", policy.format_time(find_start(first)));

@@ -213,5 +213,5 @@ pub fn find_drain_time(state: &State, task: &Task) -> Duration {
         .tasks_of(task.service)
         .any(|other| other.is_wanted() && other.status.state == TaskState::Running);
     let default = if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN };
-    found.drain.map_or(default, Duration::from_millis)
+    found.drain.unwrap_or(default)
 }

@@ -136,8 +136,9 @@ impl Scaler {
             if loads.traffic.get(&service.id).is_some_and(|traffic| *traffic != Traffic::default()) {
                 observation.last_request = Some(now);
             }
-            let has_recent_request =
-                observation.last_request.is_some_and(|at| now.millis_since(at) <= policy.cooldown);
+            let has_recent_request = observation
+                .last_request
+                .is_some_and(|at| now.duration_since(at) <= policy.cooldown.to_duration());
             // An obstacle says why a service stays awake although nothing needs it.
             let is_explained = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
             let is_kept_awake = can_sleep && observation.replicas > 0;
@@ -183,12 +184,12 @@ impl Observation {
         let wanted = if is_paused { replicas } else { policy.limit(need.tasks) };
         let allowed = if wanted > replicas { limit_to_quotas(state, service, wanted) } else { wanted };
         self.add_peak(now, allowed, &need.reason);
-        self.peaks.retain(|peak| now.millis_since(peak.at) <= policy.cooldown);
+        self.peaks.retain(|peak| now.duration_since(peak.at) <= policy.cooldown.to_duration());
         let change = match self.peaks.front() {
             _ if allowed > replicas => Some((allowed, need.reason)),
             Some(Peak { tasks: 0, .. }) if is_unproven(state, service, now) => None,
             Some(Peak { tasks: peak, reason, .. }) if *peak < replicas => {
-                let cooldown = format_duration(Duration::from_millis(policy.cooldown));
+                let cooldown = format_duration(policy.cooldown.to_duration());
                 let reason = match peak {
                     0 => format!("it was idle for {cooldown}"),
                     _ => format!("{reason}; it was not higher for {cooldown}"),

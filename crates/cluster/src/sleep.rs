@@ -157,7 +157,9 @@ fn has_failed_task(state: &State, service: &Service) -> bool {
 /// changed since its last sleep, or a task has failed. Sleep removes the tasks, and would hide a crash loop.
 pub(crate) fn is_unproven(state: &State, service: &Service, now: Timestamp) -> bool {
     let is_young = |task: &Task| {
-        task.status.running.is_some_and(|since| now.millis_since(since) < service.spec.update.monitor)
+        task.status
+            .running
+            .is_some_and(|since| now.duration_since(since) < service.spec.update.monitor.to_duration())
     };
     let mut wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
     if has_failed_task(state, service) {

@@ -7,7 +7,10 @@
 //! The rules of time zones differ between versions of the program. So only the leader calculates times, and
 //! the state machine gets them in commands.
 
-use crate::{ids::Timestamp, model::Schedule};
+use crate::{
+    ids::{Millis, Timestamp},
+    model::Schedule,
+};
 use croner::{
     Cron,
     parser::{CronParser, FixedTimeRule, Year},
@@ -41,9 +44,8 @@ pub struct Timetable(Times);
 #[derive(Clone, Debug)]
 enum Times {
     Calendar(Box<Cron>, TimeZone),
-    /// All multiples of this number of milliseconds since the Unix epoch, so that the times do not depend on
-    /// the leader.
-    Interval(u64),
+    /// All multiples of this duration since the Unix epoch, so that the times do not depend on the leader.
+    Interval(Millis),
 }
 
 impl Timetable {
@@ -85,7 +87,9 @@ impl Timetable {
     #[must_use]
     pub fn find_next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.0 {
-            Times::Interval(interval) => (after.0 / interval + 1).checked_mul(*interval).map(Timestamp),
+            Times::Interval(Millis(interval)) => {
+                (after.0 / interval + 1).checked_mul(*interval).map(Timestamp)
+            }
             Times::Calendar(cron, zone) => {
                 let start = jiff::Timestamp::from_second(i64::try_from(after.0 / SECOND).ok()?).ok()?;
                 let next = cron.find_next_occurrence(&start.to_zoned_datetime(zone.clone()), false).ok()?;
@@ -138,12 +142,12 @@ pub fn find_time_zone(name: &str) -> Option<TimeZone> {
     }
 }
 
-/// Parses an interval of whole seconds, and returns its milliseconds.
-fn parse_interval(text: &str) -> Option<u64> {
+/// Parses an interval of whole seconds.
+fn parse_interval(text: &str) -> Option<Millis> {
     let duration: SignedDuration = text.parse().ok()?;
     let seconds = u64::try_from(duration.as_secs()).ok().filter(|seconds| *seconds > 0)?;
     if duration.subsec_nanos() != 0 {
         return None;
     }
-    seconds.checked_mul(SECOND)
+    seconds.checked_mul(SECOND).map(Millis)
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use thiserror::Error;
-use wharf_cluster::{level::Level, state::State};
+use wharf_cluster::{ids::Timestamp, level::Level, state::State};
 
 const MAGIC: &[u8; 8] = b"WHARFBAK";
 /// Format version that this program writes.
@@ -37,8 +37,8 @@ pub const MAX_BACKUP_SIZE: u64 = 16 << 30;
 pub struct Header {
     /// Id of the cluster.
     pub cluster: String,
-    /// Time of the backup in milliseconds since the Unix epoch, by the controller's clock.
-    pub taken_at: u64,
+    /// Time of the backup, by the controller's clock.
+    pub taken_at: Timestamp,
     /// Log index of the state.
     pub index: u64,
     /// Raft term at that time.

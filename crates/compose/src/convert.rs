@@ -20,18 +20,19 @@ use std::path::Path;
 use wharf_cluster::{
     docker_socket::{CLUSTER_SOCKET, is_docker_socket},
     expand::{NAMESPACE_LABEL, has_placeholder, list_used_labels},
+    ids::Millis,
     model as cluster,
 };
 use wharf_routes::labels::{EXPOSED_PORT_LABEL, Labels, has_route_labels};
 
-/// Docker's default for the interval and the timeout of a health check, in milliseconds.
-const DEFAULT_HEALTH_INTERVAL: u64 = 30_000;
-/// Docker's default for the interval of health checks during the start period, in milliseconds.
-const DEFAULT_START_INTERVAL: u64 = 5_000;
+/// Docker's default for the interval and the timeout of a health check.
+const DEFAULT_HEALTH_INTERVAL: Millis = Millis::from_secs(30);
+/// Docker's default for the interval of health checks during the start period.
+const DEFAULT_START_INTERVAL: Millis = Millis::from_secs(5);
 /// Docker's default for the number of consecutive failures after which a container is unhealthy.
 const DEFAULT_HEALTH_RETRIES: u32 = 3;
-/// Docker's default time between the stop signal and SIGKILL, in milliseconds.
-const DEFAULT_STOP_GRACE_PERIOD: u64 = 10_000;
+/// Docker's default time between the stop signal and SIGKILL.
+const DEFAULT_STOP_GRACE_PERIOD: Millis = Millis::from_secs(10);
 
 /// Returns the stack spec of a project, without the contents of its secrets and configs.
 ///
@@ -191,7 +192,7 @@ fn convert_container(
     let logging = service.logging.clone().unwrap_or_default();
     let default = cluster::LogConfig::default();
     Ok(cluster::ContainerSpec {
-        stop_grace_period: service.stop_grace_period.map_or(DEFAULT_STOP_GRACE_PERIOD, millis),
+        stop_grace_period: service.stop_grace_period.map_or(DEFAULT_STOP_GRACE_PERIOD, Millis::from),
         mounts,
         ports: service.ports.iter().map(networks::convert_port).collect(),
         network_mode: networks::convert_mode(&service.network),
@@ -261,8 +262,10 @@ fn convert_mount(
 fn convert_health_check(check: &compose::Healthcheck) -> cluster::HealthCheck {
     // With the image's command, 0 means that a setting also comes from the image.
     let is_from_image = check.test == cluster::HealthTest::Image;
-    let millis_or = |duration: Option<std::time::Duration>, default: u64| match duration.map_or(0, millis) {
-        0 if !is_from_image => default,
+    let millis_or = |duration: Option<std::time::Duration>, default: Millis| match duration
+        .map_or(Millis::ZERO, Millis::from)
+    {
+        Millis::ZERO if !is_from_image => default,
         value => value,
     };
     cluster::HealthCheck {
@@ -270,7 +273,7 @@ fn convert_health_check(check: &compose::Healthcheck) -> cluster::HealthCheck {
         interval: millis_or(check.interval, DEFAULT_HEALTH_INTERVAL),
         timeout: millis_or(check.timeout, DEFAULT_HEALTH_INTERVAL),
         retries: check.retries.unwrap_or(if is_from_image { 0 } else { DEFAULT_HEALTH_RETRIES }),
-        start_period: millis_or(check.start_period, 0),
+        start_period: millis_or(check.start_period, Millis::ZERO),
         start_interval: millis_or(check.start_interval, DEFAULT_START_INTERVAL),
     }
 }
@@ -279,9 +282,9 @@ fn convert_restart_policy(policy: &compose::RestartPolicy) -> cluster::RestartPo
     let default = cluster::RestartPolicy::default();
     cluster::RestartPolicy {
         condition: policy.condition,
-        delay: policy.delay.map_or(default.delay, millis),
+        delay: policy.delay.map_or(default.delay, Millis::from),
         max_attempts: policy.max_attempts,
-        window: policy.window.map_or(default.window, millis),
+        window: policy.window.map_or(default.window, Millis::from),
     }
 }
 
@@ -295,20 +298,16 @@ fn convert_update_config(config: &compose::UpdateConfig) -> cluster::UpdateConfi
     let max_failure_ppm = (config.max_failure_ratio.clamp(0.0, 1.0) * 1e6).round() as u32;
     let mut converted = cluster::UpdateConfig {
         parallelism: config.parallelism,
-        delay: millis(config.delay),
+        delay: config.delay.into(),
         failure_action: config.failure_action,
         max_failure_ppm,
         order: config.order,
         ..cluster::UpdateConfig::default()
     };
     if let Some(monitor) = config.monitor {
-        converted.choose_monitor(millis(monitor));
+        converted.choose_monitor(monitor.into());
     }
     converted
-}
-
-fn millis(duration: std::time::Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod service;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
+use wharf_cluster::ids::Millis;
 
 use anyhow::Context;
 use indexmap::IndexMap;
@@ -131,6 +132,7 @@ print_as!(i32, |number| i64::from(*number));
 print_as!(i16, |number| i64::from(*number));
 print_as!(f64, |number| Value::Float(*number));
 print_as!(Duration, |duration| format_duration(*duration));
+print_as!(Millis, |millis| format_duration(millis.to_duration()));
 
 impl<T: Print> Print for Option<T> {
     fn print(&self) -> Value {

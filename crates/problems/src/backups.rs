@@ -16,7 +16,7 @@ const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 /// Returns the time from which the next scheduled backup of a volume is overdue. Returns `None` if the volume
 /// has no schedule or no data yet.
 #[must_use]
-pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
+pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
     let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
     if !has_data {
         return None;
@@ -27,16 +27,16 @@ pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
 
 /// Returns the time from which the first unhandled backup of a schedule is overdue: [`MAX_BACKUP_TIME`] after
 /// it is due, or when the following backup is due, whichever is earlier.
-pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupHistory) -> Option<u64> {
+pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupHistory) -> Option<Timestamp> {
     let timetable = Timetable::parse(schedule).ok()?;
     let due = timetable.find_next(history.handled_until)?;
     let next = timetable.find_next(due).unwrap_or(Timestamp(u64::MAX));
-    Some(next.min(due.plus(MAX_BACKUP_TIME)).0)
+    Some(next.min(due.plus(MAX_BACKUP_TIME)))
 }
 
 /// Returns the most important problem of a volume's backups.
 #[must_use]
-pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Option<Problem> {
+pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) -> Option<Problem> {
     let name = &volume.name;
     // The remedies need the backup settings of the volume's stack, which are removed together with the stack.
     if !volume.backups_declared || volume.removing {
@@ -44,7 +44,7 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Optio
     }
     let create = |kind, title, reason: &str, remedies, since| {
         let mut problem = create_problem(kind, name, Severity::Warning, title, reason, remedies);
-        let age = describe_last_backup(volume.last_backup.as_ref().map(|backup| backup.at), now);
+        let age = describe_last_backup(volume.last_backup.as_ref().map(|backup| Timestamp(backup.at)), now);
         problem.reason = format!("{}. {age}", problem.reason.trim_end_matches('.'));
         Some(Problem { stack: volume.stack.clone(), since, ..problem })
     };
@@ -72,9 +72,9 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Optio
     }
 }
 
-pub(crate) fn describe_last_backup(time: Option<u64>, now: u64) -> String {
+pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> String {
     match time {
-        Some(time) => format!("Its last good backup is {} old.", format_span(now.saturating_sub(time))),
+        Some(time) => format!("Its last good backup is {} old.", format_span(now.duration_since(time))),
         None => "It has no backup.".to_owned(),
     }
 }
@@ -89,7 +89,7 @@ pub struct StrandedVolume<'a> {
     /// Reason why this node runs no tasks.
     pub absence: NodeAbsence,
     /// Time of its last good backup.
-    pub last_backup: Option<u64>,
+    pub last_backup: Option<Timestamp>,
     /// Name of a node that could take it.
     pub other_node: Option<&'a str>,
 }
@@ -106,7 +106,7 @@ pub enum NodeAbsence {
 }
 
 /// Replaces the advice for a service that finds no node, because no additional node would have its data.
-pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: u64) {
+pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
     let other = other_node.unwrap_or("NODE");
     let advise_replacement = |start: &str| match last_backup {

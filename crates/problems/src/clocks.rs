@@ -1,12 +1,11 @@
 //! Problems of clocks, and of periods in which the cluster had no leader.
 //!
 //! The cluster has its own time, which does not jump back with the system clocks of the controllers. If these
-//! clocks are set back, the cluster's time runs a tenth slower until they have caught up. Times are in
-//! milliseconds.
+//! clocks are set back, the cluster's time runs a tenth slower until they have caught up.
 
 use std::time::Duration;
+use wharf_cluster::ids::Timestamp;
 
-use wharf_cluster::ids::to_millis;
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -29,18 +28,18 @@ const OUTAGE_RETENTION: Duration = Duration::from_secs(5 * 60);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timing {
     /// Time of the controllers' clocks, if it is known.
-    pub clocks: Option<u64>,
+    pub clocks: Option<Timestamp>,
     /// Time for which the cluster had no leader before the present one.
-    pub outage: u64,
+    pub outage: Duration,
     /// Time since the election of the present leader.
-    pub term_age: u64,
+    pub term_age: Duration,
 }
 
 /// Returns the problems that follow from the timing. `now` is the cluster's time.
 #[must_use]
-pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
+pub fn find_timing_problems(timing: Timing, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_RETENTION) {
+    if timing.outage >= MIN_OUTAGE && timing.term_age < OUTAGE_RETENTION {
         let title = format!("The cluster had no leader for {}", format_span(timing.outage));
         let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
                   reported. The cluster works again.";
@@ -48,14 +47,14 @@ pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
         problems.push(create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies));
     }
     if let Some(clocks) = timing.clocks
-        && clocks.abs_diff(now) > to_millis(MAX_CLUSTER_OFFSET)
+        && clocks.abs_diff(now) > MAX_CLUSTER_OFFSET
     {
         problems.push(describe_cluster_time(clocks, now));
     }
     problems
 }
 
-fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
+fn describe_cluster_time(clocks: Timestamp, now: Timestamp) -> Problem {
     let span = format_span(clocks.abs_diff(now));
     let mut remedies = vec![advise("On each controller, check:", "timedatectl")];
     let (severity, title, reason) = if clocks > now {
@@ -78,11 +77,11 @@ fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
 /// is ahead.
 #[must_use]
 pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
-    (offset.unsigned_abs() > to_millis(MAX_NODE_OFFSET)).then(|| {
+    (Duration::from_millis(offset.unsigned_abs()) > MAX_NODE_OFFSET).then(|| {
         let relation = if offset > 0 { "ahead of" } else { "behind" };
         let reason = format!(
             "It is {} {relation} the controllers'. Its containers, logs and checks of certificates have the wrong time.",
-            format_span(offset.unsigned_abs())
+            format_span(Duration::from_millis(offset.unsigned_abs()))
         );
         let remedies = vec![advise("On its machine, synchronize it:", "timedatectl set-ntp true")];
         let title = format!("The clock of node {node} is wrong");

@@ -1,6 +1,6 @@
 //! Problems of standalone containers.
 
-use wharf_cluster::ids::to_millis;
+use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{ContainerHealth, ContainerPhase};
 use wharf_proto::v1::{ContainerState, Problem, Service, Task};
 
@@ -15,9 +15,9 @@ use crate::{
 /// SIGKILL or SIGTERM.
 const INTENDED_CODES: [i32; 6] = [0, 129, 130, 131, 137, 143];
 
-pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -> Option<Problem> {
+pub(crate) fn find_container_problem(service: &Service, task: &Task, now: Timestamp) -> Option<Problem> {
     let container = task.container.as_ref()?;
-    let has_just_ended = container.finished.is_some_and(|end| end + to_millis(SETTLING_TIME) > now);
+    let has_just_ended = container.finished.is_some_and(|end| Timestamp(end).plus(SETTLING_TIME) > now);
     let restarts = || format!("It was restarted {} times.", container.restarts);
     let mut remedies = vec![offer_log(&task.id)];
     let (severity, title, reason) = match container.phase()? {

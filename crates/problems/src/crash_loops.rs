@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wharf_cluster::ids::to_millis;
+use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{self, ExecutionState, TaskState};
 use wharf_proto::v1::{Service, Task};
 
@@ -27,10 +27,10 @@ const MAX_SETTLING_TIME: Duration = Duration::from_secs(LIFETIME_FACTOR * FAILUR
 /// Returns whether a task is irrelevant for finding problems: it is a running task of a service, or it has
 /// ended and cannot be part of a current crash loop.
 #[must_use]
-pub fn is_settled(task: &model::Task, now: u64) -> bool {
+pub fn is_settled(task: &model::Task, now: Timestamp) -> bool {
     match task.status.state {
         TaskState::Failed | TaskState::Rejected | TaskState::Complete => {
-            task.restarts == 0 || task.status.since.plus(MAX_SETTLING_TIME).0 < now
+            task.restarts == 0 || task.status.since.plus(MAX_SETTLING_TIME) < now
         }
         TaskState::Running => task.status.container.is_none(),
         state => state.is_final(),
@@ -48,7 +48,7 @@ pub(crate) fn has_failed(service: &Service, task: &Task) -> bool {
 
 /// Returns, for each current task that is in a crash loop, the time at which the loop will be over unless the
 /// task fails again.
-pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64> {
+pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<Timestamp> {
     // For a scheduled job, only failures of the current run count. Earlier failures are reported as the
     // results of their runs.
     let run = service.runs.iter().find(|run| run.state() == Some(ExecutionState::Running));
@@ -79,20 +79,21 @@ pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64
 
 /// Returns the time at which the crash loop of a task's slot will be over, or `None` if there is no crash
 /// loop. `failures` are the failed tasks of the slot, the latest last.
-fn find_crash_loop_end(service: &Service, task: &Task, failures: &[&Task]) -> Option<u64> {
+fn find_crash_loop_end(service: &Service, task: &Task, failures: &[&Task]) -> Option<Timestamp> {
     let [.., earlier, last] = failures else { return None };
     // The successor of a task that was lost or moved counts its restarts from 0 again, but runs the same
     // program.
     let restarts = if service.has_runs() { task.restarts } else { task.restarts.max(last.restarts) };
     // The number of restarts is not reset while a task runs, so two failures can be months apart.
-    if restarts < REPEATED_RESTARTS || last.since - earlier.since >= to_millis(FAILURE_WINDOW) {
+    if restarts < REPEATED_RESTARTS || Duration::from_millis(last.since - earlier.since) >= FAILURE_WINDOW {
         return None;
     }
-    let latest_end = last.since.saturating_add(to_millis(MAX_SETTLING_TIME));
+    let latest_end = Timestamp(last.since).plus(MAX_SETTLING_TIME);
     if task.state() != Some(TaskState::Running) {
         return Some(latest_end);
     }
     let last_lifetime = last.started.map_or(0, |started| last.since.saturating_sub(started));
-    let required_lifetime = last_lifetime.saturating_mul(LIFETIME_FACTOR).max(to_millis(SETTLING_TIME));
-    Some(task.since.saturating_add(required_lifetime).min(latest_end))
+    let required_lifetime =
+        Duration::from_millis(last_lifetime.saturating_mul(LIFETIME_FACTOR)).max(SETTLING_TIME);
+    Some(Timestamp(task.since).plus(required_lifetime).min(latest_end))
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
-    ids::{Timestamp, to_millis},
+    ids::Timestamp,
     keywords::Keyword,
     model::{self, ExecutionState, Overlap, TaskState},
     timetable::Timetable,
@@ -64,7 +64,7 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
 
 /// Returns the interrupted runs of a job with parameters that nobody has started again, each with the time
 /// until which it is shown. Later runs with other values do not make up for them.
-pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&JobRun, u64)> {
+pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&JobRun, Timestamp)> {
     let is_repeated = move |run: &JobRun| {
         job.runs.iter().any(|later| later.number > run.number && later.values == run.values)
     };
@@ -72,10 +72,10 @@ pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&Job
         .runs
         .iter()
         .filter(move |run| run.interrupted && !job.parameters().is_empty() && !is_repeated(run));
-    runs.map(|run| (run, run.since.saturating_add(to_millis(INTERRUPTION_RETENTION))))
+    runs.map(|run| (run, Timestamp(run.since).plus(INTERRUPTION_RETENTION)))
 }
 
-pub(crate) fn find_interrupted_run(job: &Service, now: u64) -> Option<Problem> {
+pub(crate) fn find_interrupted_run(job: &Service, now: Timestamp) -> Option<Problem> {
     let (run, _) = list_interrupted_runs(job).find(|(_, until)| now <= *until)?;
     let describe = format!("wharf describe job {}", job.name);
     let remedies = vec![advise("Start it again with the same values, which this shows:", describe)];
@@ -109,7 +109,7 @@ pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
 
 /// Returns the time from which the current run of a scheduled job is overdue. That is when it has both
 /// blocked later runs for too long, and taken much longer than the job's completed runs.
-pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
+pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<Timestamp> {
     let is_replaced = |overlap: &str| Overlap::from_keyword(overlap) == Some(Overlap::Replace);
     let schedule =
         job.schedule().filter(|schedule| !schedule.suspended && !is_replaced(&schedule.overlap))?;
@@ -134,11 +134,12 @@ pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
 
     let completed = job.runs.iter().filter(|run| run.state() == Some(ExecutionState::Complete));
     let longest_run = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
-    let allowed_duration = longest_run.saturating_mul(DURATION_FACTOR).max(to_millis(SETTLING_TIME));
-    Some(blocking_deadline.0.max(started.saturating_add(allowed_duration)))
+    let allowed_duration =
+        Duration::from_millis(longest_run.saturating_mul(DURATION_FACTOR)).max(SETTLING_TIME);
+    Some(blocking_deadline.max(Timestamp(started).plus(allowed_duration)))
 }
 
-pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let since = find_run_deadline(job, tasks).filter(|deadline| *deadline < now)?;
     let run = find_running(job)?;
     let task = Some(run.find_task_with_log()).filter(|task| !task.is_empty());
@@ -149,7 +150,7 @@ pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: u64) -> Optio
     let reason =
         format!("Run {} takes unusually long, and no later run starts until it has ended.", run.number);
     Some(Problem {
-        since,
+        since: since.0,
         ..create_problem(Kind::JobOverdue, &job.name, Severity::Warning, title, &reason, remedies)
     })
 }

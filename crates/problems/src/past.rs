@@ -1,6 +1,7 @@
 //! Remembers the problems that have ended.
 
 use std::collections::{BTreeMap, VecDeque};
+use wharf_cluster::ids::Timestamp;
 
 use wharf_proto::v1::Problem;
 
@@ -19,10 +20,10 @@ pub struct PastProblems {
 
 impl PastProblems {
     /// Compares a new list with the open problems, and records those that have ended.
-    pub fn observe(&mut self, list: &ProblemList, now: u64) {
+    pub fn observe(&mut self, list: &ProblemList, now: Timestamp) {
         let ended = Vec::from_iter(self.open.keys().filter(|id| list.has_ended(id)).cloned());
         for problem in ended.iter().filter_map(|id| self.open.remove(id)) {
-            self.ended.push_front(Problem { ended: now, ..problem });
+            self.ended.push_front(Problem { ended: now.0, ..problem });
         }
         self.ended.truncate(MAX_PAST_PROBLEMS);
         for (problem, _) in split_consequences(&list.problems) {

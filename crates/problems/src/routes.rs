@@ -5,8 +5,8 @@
 //! ("latest") and a longer window.
 
 use std::time::Duration;
+use wharf_cluster::ids::Timestamp;
 
-use wharf_cluster::ids::to_millis;
 use wharf_proto::{
     history::FAILURE_STREAK,
     v1::{Problem, Remedy, Route, RouteOutcomes, RouteRequests},
@@ -84,7 +84,7 @@ pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
 
 /// Returns a problem if the last requests of a route have all failed, or many of the last minutes.
 #[must_use]
-pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Option<Problem> {
+pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) -> Option<Problem> {
     let Traffic { counts, outcomes, replaced, is_listed } = traffic;
     // Failures of former tasks begin no problem. A listed problem ends only when a request succeeds.
     let failed_before_replacement = outcomes.last_failure > 0 && outcomes.last_failure < replaced;
@@ -96,7 +96,7 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
         (Severity::Critical, reason)
     } else {
         let has_recovered = counts.latest_requests >= MIN_FAILURES
-            || outcomes.last_failure.saturating_add(to_millis(RECOVERY_TIME)) <= now;
+            || Timestamp(outcomes.last_failure).plus(RECOVERY_TIME) <= now;
         let has_recent_failures =
             counts.latest_errors > 0 || counts.latest_unanswered > 0 || !outcomes.streak.is_empty();
         let is_current = has_recent_failures || (is_listed && !has_recovered);

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use wharf_cluster::ids::to_millis;
+use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
 use wharf_proto::{
     display::{format_bytes, format_ports},
@@ -41,9 +41,9 @@ const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Returns the services that may have a problem, so that a client needs to fetch only their tasks. A task in
 /// a crash loop runs now and then, so recent events about ended tasks also make a service a suspect.
 #[must_use]
-pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) -> Vec<&'a Service> {
+pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: Timestamp) -> Vec<&'a Service> {
     let is_recent_end = |event: &&Event| {
-        event.at + 2 * to_millis(SETTLING_TIME) > now
+        Timestamp(event.at).plus(2 * SETTLING_TIME) > now
             && [TaskState::Failed, TaskState::Rejected, TaskState::Complete]
                 .iter()
                 .any(|end| event.action == end.name())
@@ -61,7 +61,7 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
 /// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that
 /// are settled.
 #[must_use]
-pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+pub fn find_service_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     if service.removing {
         return None;
     }
@@ -86,7 +86,7 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
     // Restarts would only turn a program that ends at once into a crash loop.
     let has_run_for_a_while =
-        task.started.is_some_and(|started| started.saturating_add(to_millis(SETTLING_TIME)) < task.since);
+        task.started.is_some_and(|started| Timestamp(started).plus(SETTLING_TIME) < Timestamp(task.since));
     let change = if has_run_for_a_while {
         "To restart it by itself, set restart: always in the Compose file, and run:"
     } else {
@@ -132,13 +132,10 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
 /// Returns the next time at which [`find_service_problem`] may have another result for the same service and
 /// tasks.
 #[must_use]
-pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
+pub fn find_next_deadline(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Timestamp> {
     let task_deadlines = tasks.iter().flat_map(|task| {
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
-        [
-            task.since.saturating_add(find_start_time(service)),
-            finished.saturating_add(to_millis(SETTLING_TIME)),
-        ]
+        [Timestamp(task.since).plus(find_start_time(service)), Timestamp(finished).plus(SETTLING_TIME)]
     });
     let all = task_deadlines
         .chain(find_open_rollback(service).map(|(_, until)| until))
@@ -146,11 +143,11 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
         .chain(find_run_deadline(service, tasks))
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
-        .chain([find_wait_start(service, tasks) + to_millis(SETTLING_TIME)]);
-    all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
+        .chain([find_wait_start(service, tasks).plus(SETTLING_TIME)]);
+    all.filter(|time| *time >= now).min().map(|time| time.plus_millis(1))
 }
 
-fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let mut problem = find_paused_update(service, tasks)
         .or_else(|| find_missing_node(service))
         .or_else(|| find_replaced_runs(service))
@@ -214,24 +211,19 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
 }
 
 /// Returns the time from which the canary of a service has waited too long for requests or for a user.
-fn find_canary_deadline(service: &Service) -> Option<u64> {
+fn find_canary_deadline(service: &Service) -> Option<Timestamp> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.canary)?;
-    Some(
-        rollout
-            .started
-            .saturating_add(service.spec.as_ref()?.canary?.duration)
-            .saturating_add(to_millis(CANARY_TIMEOUT)),
-    )
+    Some(Timestamp(rollout.started).plus_millis(service.spec.as_ref()?.canary?.duration).plus(CANARY_TIMEOUT))
 }
 
-fn find_waiting_canary(service: &Service, now: u64) -> Option<Problem> {
+fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
     let since = find_canary_deadline(service).filter(|deadline| *deadline < now)?;
     let name = &service.name;
     let remedies = vec![advise("Or let it continue:", format!("wharf rollout promote {name}"))];
     let title = format!("The update of {name} waits for a decision");
     let reason = &service.rollout.as_ref()?.message;
     Some(Problem {
-        since,
+        since: since.0,
         ..create_problem(Kind::UpdateStopped, name, Severity::Warning, title, reason, remedies)
     })
 }
@@ -251,16 +243,16 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
 /// Returns the time since which a service waits: its last change, or the creation of its oldest task that
 /// still needs a node. The latter matters for a job's run or a waking service, which begin long after the
 /// last change.
-fn find_wait_start(service: &Service, tasks: &[Task]) -> u64 {
+fn find_wait_start(service: &Service, tasks: &[Task]) -> Timestamp {
     let last_placed = tasks.iter().filter(|task| !task.node.is_empty()).map(|task| task.created).max();
     let unplaced = tasks.iter().filter(|task| task.node.is_empty() && Some(task.created) >= last_placed);
-    service.updated.max(unplaced.map(|task| task.created).min().unwrap_or(0))
+    Timestamp(service.updated.max(unplaced.map(|task| task.created).min().unwrap_or(0)))
 }
 
 /// Finds a service that waits for a dependency, or a global one that waits for its first node.
-fn find_long_wait(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+fn find_long_wait(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let name = &service.name;
-    let is_overdue = || find_wait_start(service, tasks) + to_millis(SETTLING_TIME) < now;
+    let is_overdue = || find_wait_start(service, tasks).plus(SETTLING_TIME) < now;
     (!service.waiting.is_empty() && is_overdue()).then(|| {
         let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
         let title = format!("{name} is still waiting");
@@ -291,7 +283,7 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
 }
 
 /// Finds a service that is in a crash loop, or that has used up its restarts.
-fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+fn find_failures(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let has_given_up = !service.given_up.is_empty() && !service.has_runs();
     if !has_given_up && list_crash_loop_ends(service, tasks).into_iter().all(|end| end < now) {
         return None;
@@ -313,21 +305,21 @@ fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem>
 }
 
 /// Returns the time that a task may spend in one state before it runs.
-fn find_start_time(service: &Service) -> u64 {
+fn find_start_time(service: &Service) -> Duration {
     let check = service
         .spec
         .as_ref()
         .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
-    to_millis(SETTLING_TIME).saturating_add(check.map_or(0, |check| check.start_period))
+    SETTLING_TIME + Duration::from_millis(check.map_or(0, |check| check.start_period))
 }
 
-fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let task = tasks.iter().find(|task| {
         let is_on_its_way =
             task.state().is_some_and(|state| (TaskState::Assigned..TaskState::Running).contains(&state));
         is_on_its_way
             && task.desired() == Some(DesiredState::Running)
-            && task.since.saturating_add(find_start_time(service)) < now
+            && Timestamp(task.since).plus(find_start_time(service)) < now
     })?;
     let detail = match &*task.message {
         "" if task.state() == Some(TaskState::Starting) => {
@@ -346,12 +338,12 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
 
 /// Returns an automatic rollback that no user has accepted, and the time until which it is listed. That time
 /// is the same for all services that were rolled back together.
-fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
+fn find_open_rollback(service: &Service) -> Option<(&Rollout, Timestamp)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
-    Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_RETENTION))))
+    Some((rollout, Timestamp(rollout.started).plus(ROLLBACK_RETENTION)))
 }
 
-fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
+fn find_automatic_rollback(service: &Service, now: Timestamp) -> Option<Problem> {
     let (rollout, _) = find_open_rollback(service).filter(|(_, until)| now < *until)?;
     let Rollout { failed_task, failed_service, message, .. } = rollout;
     let mut remedies = Vec::from_iter((!failed_task.is_empty()).then(|| offer_log(failed_task)));
@@ -393,9 +385,10 @@ fn offer_any_log(task: &Task) -> Option<Remedy> {
 mod tests {
     use super::*;
     use crate::crash_loops::FAILURE_WINDOW;
+    use wharf_cluster::ids::to_millis;
     use wharf_proto::v1::ContainerState;
 
-    const NOW: u64 = 100 * 60_000;
+    const NOW: Timestamp = Timestamp(100 * 60_000);
 
     fn create_service(running: u32) -> Service {
         Service {
@@ -420,7 +413,7 @@ mod tests {
             state: state.to_owned(),
             desired,
             restarts,
-            since: NOW - age,
+            since: NOW.0 - age,
             ..Task::default()
         }
     }
@@ -468,7 +461,7 @@ mod tests {
         let services = [create_service(1)];
         let failed = |age| {
             [Event {
-                at: NOW - age,
+                at: NOW.0 - age,
                 action: "failed".to_owned(),
                 service: "shop/web".to_owned(),
                 ..Event::default()
@@ -487,7 +480,7 @@ mod tests {
             ..create_service(0)
         };
         assert_eq!(find(&global(0), &[]).unwrap().reason, "waiting for a node");
-        assert!(find(&global(NOW), &[]).is_none());
+        assert!(find(&global(NOW.0), &[]).is_none());
         let judge = |phase: &str| {
             let container = Some(ContainerState {
                 phase: phase.to_owned(),
@@ -528,10 +521,10 @@ mod tests {
         let service = create_service(0);
         let tasks = [create_task("preparing", 0, 1000)];
         let deadline = find_next_deadline(&service, &tasks, NOW).unwrap();
-        assert!(find_service_problem(&service, &tasks, deadline - 1).is_none());
+        assert!(find_service_problem(&service, &tasks, Timestamp(deadline.0 - 1)).is_none());
         assert!(find_service_problem(&service, &tasks, deadline).is_some());
         assert_eq!(
-            find_next_deadline(&service, &tasks, NOW + to_millis(FAILURE_WINDOW)),
+            find_next_deadline(&service, &tasks, NOW.plus(FAILURE_WINDOW)),
             None,
             "nothing is examined for ever"
         );
@@ -564,9 +557,9 @@ mod tests {
             spec: Some(wharf_proto::v1::ServiceSpec { canary, ..Default::default() }),
             ..create_service(1)
         };
-        assert!(find_service_problem(&service, &[], 660_000).is_none());
-        assert_eq!(find_next_deadline(&service, &[], 600_000), Some(660_001));
-        let problem = find_service_problem(&service, &[], 660_001).unwrap();
+        assert!(find_service_problem(&service, &[], Timestamp(660_000)).is_none());
+        assert_eq!(find_next_deadline(&service, &[], Timestamp(600_000)), Some(Timestamp(660_001)));
+        let problem = find_service_problem(&service, &[], Timestamp(660_001)).unwrap();
         assert_eq!(problem.remedies[1].command, "wharf rollout promote shop/web");
     }
 

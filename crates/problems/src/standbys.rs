@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
-    ids::NodeId,
+    ids::{Millis, NodeId, Timestamp},
     model::{Failover, NodeState, StandbyPhase, Volume},
     standby::{LEASE, Unit},
     state::State,
@@ -26,9 +26,9 @@ const FAILOVER_TIME: Duration = Duration::from_secs(3600);
 
 /// Returns the problems of a volume's standby.
 #[must_use]
-pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Problem> {
+pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> Vec<Problem> {
     let recent =
-        volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME).0);
+        volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME));
     let home = volume.nodes.keys().next().map(|id| state.node(*id));
     let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
     let current_problem =
@@ -39,8 +39,8 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Pr
 }
 
 /// Formats the time span of lost writes. It is rounded up, so that it never looks shorter than it is.
-fn format_loss(millis: u64) -> String {
-    format!("{} s", millis.div_ceil(1000))
+fn format_loss(loss: Millis) -> String {
+    format!("{} s", loss.0.div_ceil(1000))
 }
 
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
@@ -137,7 +137,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
 }
 
 /// Returns a problem if a volume has no standby, or its standby lags behind.
-fn find_delay(state: &State, volume: &Volume, now: u64) -> Option<Problem> {
+fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let name = &volume.name;
     let create = |title, reason: &str| {
         let remedies = vec![advise("See its nodes and the age of its copy:", "wharf volume ls")];
@@ -149,7 +149,7 @@ fn find_delay(state: &State, volume: &Volume, now: u64) -> Option<Problem> {
     let record = volume.standby.as_ref().filter(|record| record.order.phase == StandbyPhase::Steady)?;
     let delay = record.delay.as_ref()?;
     let age =
-        delay.copied.map(|time| format!(". Its copy is {} old.", format_span(now.saturating_sub(time.0))));
+        delay.copied.map(|time| format!(". Its copy is {} old.", format_span(now.duration_since(time))));
     let problem = create(
         format!("The standby of {name} is behind"),
         &(delay.reason.clone() + &age.unwrap_or_default()),

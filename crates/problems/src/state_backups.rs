@@ -1,6 +1,6 @@
 //! Problem of the backups of the cluster's state.
 
-use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, model::ClusterRepository};
+use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, ids::Timestamp, model::ClusterRepository};
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 
 /// Returns the problem if the last backup of the state has failed, or the next one is overdue.
 #[must_use]
-pub fn find_state_backup_problem(repository: &ClusterRepository, now: u64) -> Option<Problem> {
+pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp) -> Option<Problem> {
     let history = &repository.history;
     let (verb, cause, remedies) = if let Some(failure) = &history.failure {
         let remedies = vec![
@@ -28,7 +28,7 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: u64) -> Op
     let title = format!("The backup of the cluster's state {verb}");
     let problem =
         create_problem(Kind::StateBackupFailing, "cluster", Severity::Warning, title, cause, remedies);
-    let age = describe_last_backup(history.last_good.as_ref().map(|backup| backup.at.0), now);
+    let age = describe_last_backup(history.last_good.as_ref().map(|backup| backup.at), now);
     Some(Problem { reason: format!("{}. {age}", problem.reason), ..problem })
 }
 
@@ -48,7 +48,12 @@ mod tests {
             history: BackupHistory::default(),
             node: None,
         };
-        assert_eq!(find_state_backup_problem(&repository, 2 * HOUR - 1), None);
-        assert!(find_state_backup_problem(&repository, 2 * HOUR).unwrap().title.ends_with("is overdue"));
+        assert_eq!(find_state_backup_problem(&repository, Timestamp(2 * HOUR - 1)), None);
+        assert!(
+            find_state_backup_problem(&repository, Timestamp(2 * HOUR))
+                .unwrap()
+                .title
+                .ends_with("is overdue")
+        );
     }
 }

@@ -67,7 +67,7 @@ fn backups_are_a_problem_if_they_fail_or_are_paused() {
         ),
         (Volume { backups_paused: true, backups_declared: false, ..volume() }, ""),
     ] {
-        assert_eq!(read_title(find_backup_problem(&volume, false, 0)), title);
+        assert_eq!(read_title(find_backup_problem(&volume, false, Timestamp(0))), title);
     }
 }
 
@@ -102,7 +102,7 @@ fn a_backup_is_overdue_when_the_next_one_is_due_or_after_six_hours() {
         volume.backups.handled_until = Timestamp(0);
         assert_eq!(find_overdue_time(&volume), None, "it has no data");
         volume.nodes.insert(NodeId(1), "a1".into());
-        assert_eq!(find_overdue_time(&volume), Some(hours * HOUR));
+        assert_eq!(find_overdue_time(&volume), Some(Timestamp(hours * HOUR)));
     }
 }
 

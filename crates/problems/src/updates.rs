@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
+    ids::Timestamp,
     model::{Commit, RolloutState, Service},
     state::State,
 };
@@ -15,10 +16,12 @@ const SUSPECT_TIME: Duration = Duration::from_secs(3600);
 
 /// Adds a remedy that reverts the service's last update, if that has completed within the last hour. The
 /// faults of an update do not always show during its rollout.
-pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: u64) {
-    let Some(update) = service.rollout.as_ref().filter(|rollout| {
-        rollout.state == RolloutState::Completed && now < rollout.since.plus(SUSPECT_TIME).0
-    }) else {
+pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: Timestamp) {
+    let Some(update) = service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.state == RolloutState::Completed && now < rollout.since.plus(SUSPECT_TIME))
+    else {
         return;
     };
     // `wharf restart` also causes a rollout, whose template differs only in `restarted`. Reverting that would

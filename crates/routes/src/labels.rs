@@ -20,7 +20,7 @@ pub use file::{FILE_SECTIONS, FileDeclarations};
 pub use middleware::parse_users_file;
 pub use short_form::{check_short_route, create_console_router};
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use crate::{
     rule::{Rule, Syntax, parse_rule},
@@ -99,8 +99,8 @@ pub struct Declarations {
     pub network: Option<String>,
     /// Value of [`EXPOSED_PORT_LABEL`].
     pub exposed_port: Option<u16>,
-    /// Value of [`DRAIN_LABEL`] in milliseconds.
-    pub drain: Option<u64>,
+    /// Value of [`DRAIN_LABEL`].
+    pub drain: Option<Duration>,
     /// Value of [`MONITOR_LABEL`].
     pub monitor: Option<Rule>,
     /// Problems of the labels.
@@ -223,7 +223,7 @@ pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> 
         .map_err(|problem| declarations.problems.push(problem))
         .unwrap_or(None);
     declarations.drain = wharf_labels
-        .parse(DRAIN_LABEL, parse_duration)
+        .parse(DRAIN_LABEL, |text| parse_duration(text).map(Duration::from_millis))
         .map_err(|problem| declarations.problems.push(problem))
         .unwrap_or(None);
     declarations.monitor = wharf_labels

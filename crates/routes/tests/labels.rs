@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 
+use std::time::Duration;
 use wharf_routes::{
     host::is_internal,
     labels::{Declarations, Labels, Middleware, Receiver, Tls, read_labels},
@@ -217,5 +218,5 @@ fn the_short_form_has_a_host_and_may_have_a_port_and_a_path() {
         (&parse("Host(`shop.test`) && (Path(`/api`) || PathPrefix(`/api/`))"), Tls::Off)
     );
     assert!(api.priority > shop.priority && found.problems[0].message.contains("\"http\" is no port"));
-    assert_eq!(found.drain, Some(90_000));
+    assert_eq!(found.drain, Some(Duration::from_secs(90)));
 }

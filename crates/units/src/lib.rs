@@ -2,11 +2,13 @@
 //! name. Compose files, Docker's API, the client and the agent read them with the same functions.
 
 mod image_names;
+mod millis;
 mod paths;
 mod quantities;
 mod signals;
 
 pub use image_names::explicit_registry;
+pub use millis::Millis;
 pub use paths::resolve_in_root;
 pub use quantities::{
     UnitError, format_bytes, format_cpus, format_duration, format_exact_bytes, parse_bytes, parse_cpus,

@@ -6,6 +6,7 @@ use crate::{
     limits::{self, reject_if},
     project, v1,
 };
+use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
     BlockIo, ContainerSpec, Devices, Dns, HealthCheck, HealthTest, Hooks, Isolation, KernelSettings,
@@ -176,7 +177,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             working_dir: spec.working_dir.clone(),
             hostname: spec.hostname.clone(),
             stop_signal: spec.stop_signal.clone(),
-            stop_grace_period: spec.stop_grace_period,
+            stop_grace_period: spec.stop_grace_period.0,
             init: spec.init,
             read_only: spec.read_only,
             cap_add: spec.cap_add.clone(),
@@ -425,7 +426,7 @@ fn convert_health_check(message: v1::HealthCheck) -> Result<HealthCheck, Invalid
     let is_from_image = test == HealthTest::Image;
     let allows_zero = is_from_image || test == HealthTest::Disabled;
     let check_interval = |field: &str, value: u64| match limits::check_duration(field, value)? {
-        0 if !allows_zero => Err(Invalid::new(field, "must be more than 0")),
+        Millis::ZERO if !allows_zero => Err(Invalid::new(field, "must be more than 0")),
         value => Ok(value),
     };
     Ok(HealthCheck {
@@ -442,11 +443,11 @@ impl From<&HealthCheck> for v1::HealthCheck {
     fn from(check: &HealthCheck) -> Self {
         v1::HealthCheck {
             test: check.test.to_words(),
-            interval: check.interval,
-            timeout: check.timeout,
+            interval: check.interval.0,
+            timeout: check.timeout.0,
             retries: check.retries,
-            start_period: check.start_period,
-            start_interval: check.start_interval,
+            start_period: check.start_period.0,
+            start_interval: check.start_interval.0,
         }
     }
 }

@@ -85,7 +85,7 @@ impl From<&Provider> for v1::Provider {
             scopes,
             name_claim,
             ca_pem,
-            lifetime,
+            lifetime: lifetime.0,
             for_jobs: is_for_jobs,
             rules,
         }

@@ -7,6 +7,7 @@ use crate::{
     v1,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
     Affinity, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement, Platform,
@@ -103,21 +104,21 @@ impl TryFrom<v1::Canary> for Canary {
 
 impl From<Canary> for v1::Canary {
     fn from(Canary { share, blue_green, duration, min_requests, auto_promote }: Canary) -> Self {
-        v1::Canary { share, blue_green, duration, min_requests, auto_promote }
+        v1::Canary { share, blue_green, duration: duration.0, min_requests, auto_promote }
     }
 }
 
 impl From<v1::ScalePolicy> for ScalePolicy {
     fn from(message: v1::ScalePolicy) -> Self {
         let v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended } = message;
-        ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended }
+        ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown: Millis(cooldown), suspended }
     }
 }
 
 impl From<&ScalePolicy> for v1::ScalePolicy {
     fn from(policy: &ScalePolicy) -> Self {
         let ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended } = *policy;
-        v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended }
+        v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown: cooldown.0, suspended }
     }
 }
 
@@ -151,7 +152,7 @@ pub(super) fn convert_schedule(message: v1::Schedule) -> Result<Schedule, Invali
         cron,
         time_zone,
         overlap: parse_keyword("schedule.overlap", &overlap)?,
-        start_deadline,
+        start_deadline: start_deadline.map(Millis),
         suspended,
     };
     match Timetable::parse(&schedule) {
@@ -167,7 +168,7 @@ impl From<&Schedule> for v1::Schedule {
             cron: schedule.cron.clone(),
             time_zone: schedule.time_zone.clone(),
             overlap: schedule.overlap.keyword().to_owned(),
-            start_deadline: schedule.start_deadline,
+            start_deadline: schedule.start_deadline.map(|deadline| deadline.0),
             suspended: schedule.suspended,
         }
     }
@@ -176,6 +177,7 @@ impl From<&Schedule> for v1::Schedule {
 fn convert_image_policy(message: v1::ImagePolicy) -> Result<Box<ImagePolicy>, Invalid> {
     let v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag } = message;
     limits::check_texts("image_policy", [&window, &file_tag].into_iter())?;
+    let (interval, min_age) = (Millis(interval), Millis(min_age));
     let policy = ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag };
     policy.check().map_err(|(field, reason)| Invalid::new(field, reason.0).within("image_policy"))?;
     Ok(Box::new(policy))
@@ -185,6 +187,7 @@ impl From<&ImagePolicy> for v1::ImagePolicy {
     fn from(policy: &ImagePolicy) -> Self {
         let ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag } =
             policy.clone();
+        let (interval, min_age) = (interval.0, min_age.0);
         v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag }
     }
 }
@@ -346,9 +349,9 @@ impl From<&RestartPolicy> for v1::RestartPolicy {
     fn from(policy: &RestartPolicy) -> Self {
         v1::RestartPolicy {
             condition: policy.condition.keyword().to_owned(),
-            delay: policy.delay,
+            delay: policy.delay.0,
             max_attempts: policy.max_attempts,
-            window: policy.window,
+            window: policy.window.0,
         }
     }
 }
@@ -450,9 +453,9 @@ impl From<&UpdateConfig> for v1::UpdateConfig {
     fn from(config: &UpdateConfig) -> Self {
         v1::UpdateConfig {
             parallelism: config.parallelism,
-            delay: config.delay,
+            delay: config.delay.0,
             failure_action: config.failure_action.keyword().to_owned(),
-            monitor: config.monitor,
+            monitor: config.monitor.0,
             max_failure_ppm: config.max_failure_ppm,
             order: config.order.keyword().to_owned(),
             monitor_chosen: config.has_chosen_monitor(),

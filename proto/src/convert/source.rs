@@ -1,29 +1,30 @@
 //! Conversion of the settings and deployments of sources.
 
 use crate::v1;
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{Deployment, SourceSpec};
 
-/// Converts between two types with the same fields.
+/// Converts between two types with the same fields. The fields after the semicolon are durations.
 macro_rules! convert_settings {
-    ($($field:ident),*) => {
+    ($($field:ident),*; $($duration:ident),*) => {
         impl From<v1::SourceSettings> for SourceSpec {
             /// The result is not checked: see [`wharf_cluster::sources::check_source`].
             fn from(message: v1::SourceSettings) -> Self {
-                SourceSpec { $($field: message.$field),* }
+                SourceSpec { $($field: message.$field,)* $($duration: Millis(message.$duration)),* }
             }
         }
 
         impl From<SourceSpec> for v1::SourceSettings {
             fn from(spec: SourceSpec) -> Self {
-                v1::SourceSettings { $($field: spec.$field),* }
+                v1::SourceSettings { $($field: spec.$field,)* $($duration: spec.$duration.0),* }
             }
         }
     };
 }
 
 convert_settings! {
-    url, branch, tags, directory, files, env_files, profiles, submodules, interval, timeout, needs_approval, previews,
-    max_previews, user, forge, forge_url
+    url, branch, tags, directory, files, env_files, profiles, submodules, needs_approval, previews,
+    max_previews, user, forge, forge_url; interval, timeout
 }
 
 impl From<&Deployment> for v1::SourceDeployment {

@@ -6,7 +6,7 @@ use super::Invalid;
 use crate::{limits::reject_if, v1};
 use std::time::Duration;
 use wharf_cluster::{
-    ids::{NodeId, TaskId},
+    ids::{Millis, NodeId, TaskId, to_millis},
     model::{StandbyOrder, StandbyPhase, StandbyPolicy},
     standby::{Leftover, Report},
 };
@@ -18,6 +18,7 @@ impl TryFrom<v1::StandbyPolicy> for StandbyPolicy {
     type Error = Invalid;
 
     fn try_from(v1::StandbyPolicy { max_loss }: v1::StandbyPolicy) -> Result<Self, Invalid> {
+        let max_loss = Millis(max_loss);
         reject_if(max_loss < StandbyPolicy::MIN_LOSS, "standby.max_loss", "must be at least 15s")?;
         Ok(StandbyPolicy { max_loss })
     }
@@ -25,7 +26,7 @@ impl TryFrom<v1::StandbyPolicy> for StandbyPolicy {
 
 impl From<StandbyPolicy> for v1::StandbyPolicy {
     fn from(StandbyPolicy { max_loss }: StandbyPolicy) -> Self {
-        v1::StandbyPolicy { max_loss }
+        v1::StandbyPolicy { max_loss: max_loss.0 }
     }
 }
 
@@ -75,7 +76,6 @@ impl TryFrom<&v1::StandbyOrder> for StandbyOrder {
 
 impl From<Report> for v1::StandbyReport {
     fn from(report: Report) -> Self {
-        let to_millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         v1::StandbyReport {
             version: report.version,
             epoch: report.epoch,

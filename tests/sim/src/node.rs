@@ -22,7 +22,7 @@ use wharf_agent::{
     },
 };
 use wharf_cluster::{
-    ids::{NodeId, RequestId, TaskId},
+    ids::{NodeId, RequestId, TaskId, Timestamp},
     model::{Exit, NodeDescription, TaskState},
 };
 use wharf_proto::v1::Generation;
@@ -328,7 +328,7 @@ impl World {
             return;
         }
         node_task.observed.state = Some(state);
-        let status = Status { at, ..status };
+        let status = Status { at: Timestamp(at), ..status };
         trace!(self, "agent {node}: task {task} is {state}");
         self.write(node, Write::Status(task, Box::new(status.clone())));
         if let Some(agent) = &self.nodes[node].agent {

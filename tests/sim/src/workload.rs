@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     handlers::derive_events,
-    ids::{ControllerId, NodeId, TaskId},
+    ids::{ControllerId, Millis, NodeId, TaskId},
     level::Level,
     model::{
         Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference,
@@ -121,16 +121,16 @@ fn choose_service_spec(rng: &mut Rng, stack: &str, service: usize) -> ServiceSpe
                 RestartCondition::None,
             ])
             .unwrap_or(&RestartCondition::Any),
-        delay: rng.choose(&[0, 0, 500, 3_000]).copied().unwrap_or_default(),
+        delay: Millis(rng.choose(&[0, 0, 500, 3_000]).copied().unwrap_or_default()),
         max_attempts: rng.choose(&[None, None, Some(2)]).copied().flatten(),
-        window: 0,
+        window: Millis(0),
     };
     let failure_action = [FailureAction::Pause, FailureAction::Continue, FailureAction::Rollback];
     spec.update = UpdateConfig {
         parallelism: rng.choose(&[0, 1, 2]).copied().unwrap_or_default(),
-        delay: rng.choose(&[0, 0, 1_000]).copied().unwrap_or_default(),
+        delay: Millis(rng.choose(&[0, 0, 1_000]).copied().unwrap_or_default()),
         failure_action: *rng.choose(&failure_action).unwrap_or(&FailureAction::Pause),
-        monitor: rng.choose(&[0, 1_000, 5_000]).copied().unwrap_or_default(),
+        monitor: Millis(rng.choose(&[0, 1_000, 5_000]).copied().unwrap_or_default()),
         max_failure_ppm: if rng.chance(0.3) { 400_000 } else { 0 },
         order: if rng.chance(0.2) { Order::StartFirst } else { Order::StopFirst },
         chose_default_monitor: false,
@@ -171,7 +171,7 @@ fn add_schedule_or_volume(rng: &mut Rng, stack: &str, name: &str, spec: &mut Ser
     spec.schedule = rng.chance(0.9).then(|| Schedule {
         cron: if rng.chance(0.9) { "@every 10s" } else { "@every 25s" }.to_owned(),
         overlap: *rng.choose(&[Overlap::Skip, Overlap::Wait, Overlap::Replace]).unwrap_or(&Overlap::Skip),
-        start_deadline: rng.chance(0.2).then_some(3_000),
+        start_deadline: rng.chance(0.2).then_some(Millis(3_000)),
         ..Schedule::default()
     });
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Pure crates, with the directory and the allowed dependencies of each.
 const PURE_CRATES: [(&str, &str, &[&str]); 4] = [
-    ("wharf-units", "crates/units", &["thiserror"]),
+    ("wharf-units", "crates/units", &["serde", "thiserror"]),
     ("wharf-routes", "crates/routes", &["anyhow", "ipnet", "regex-syntax", "serde"]),
     (
         "wharf-cluster",

@@ -40,9 +40,9 @@ impl HealthTracker {
     /// Creates a tracker for a container with this health. A new container is `Starting`.
     pub fn new(check: &HealthCheck, health: Health) -> Self {
         HealthTracker {
-            interval: Duration::from_millis(check.interval),
-            start_interval: Duration::from_millis(check.start_interval),
-            start_period: Duration::from_millis(check.start_period),
+            interval: check.interval.to_duration(),
+            start_interval: check.start_interval.to_duration(),
+            start_period: check.start_period.to_duration(),
             retries: check.retries.max(1),
             failures: 0,
             health,
@@ -109,17 +109,18 @@ impl HealthTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wharf_cluster::ids::Millis;
     use wharf_cluster::model::HealthTest;
 
     /// Creates a health check. Times are in milliseconds.
     fn check(start_period: u64) -> HealthCheck {
         HealthCheck {
             test: HealthTest::Shell("true".into()),
-            interval: 10_000,
-            timeout: 1000,
+            interval: Millis(10_000),
+            timeout: Millis(1000),
             retries: 3,
-            start_period,
-            start_interval: 2_000,
+            start_period: Millis(start_period),
+            start_interval: Millis(2_000),
         }
     }
 

@@ -32,13 +32,12 @@ use super::store::is_snapshot_name;
 use super::stream::StreamFilter;
 use super::unit::Unit;
 use crate::images::NodeLink;
-use crate::tasks::task::now_millis;
+use crate::tasks::task::now;
 
 /// Largest number of bytes of the errors of `btrfs receive` that are read.
 const MAX_ERROR_BYTES: u64 = 4096;
-/// Interval in milliseconds at which the times of the last contact, and of an unchanged copy, are written to
-/// disk.
-const STORE_INTERVAL: u64 = 10_000;
+/// Interval at which the times of the last contact, and of an unchanged copy, are written to disk.
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest wait for `btrfs receive`. A stream can block it for ever, by letting it open a named pipe.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -75,7 +74,7 @@ fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     // Store the time of this contact, so that this node knows after a restart that the writer was alive later
     // than the copy was made. This runs in the background, because the lease must not wait for the disk.
     let unit = unit.clone();
-    let now = now_millis();
+    let now = now();
     if record.contacted_at.is_none_or(|time| now.abs_diff(time) > STORE_INTERVAL) {
         // If this fails, the next request retries it.
         tokio::spawn(async move { drop(unit.change(|record| record.contacted_at = Some(now)).await) });
@@ -119,7 +118,7 @@ async fn store_round(
     // The age of the copy counts from now, because the writer makes its snapshot only after it has received
     // the offer.
     let offered = read_clock();
-    let offered_at = now_millis();
+    let offered_at = now();
     send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
     let name = match unit.run_in_epoch(epoch, receive(link)).await? {
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
@@ -151,7 +150,7 @@ async fn store_round(
         if is_accepted && (is_new || is_time_outdated) {
             record.copy = Some(name);
             record.copied_at = Some(offered_at);
-            record.contacted_at = Some(now_millis());
+            record.contacted_at = Some(now());
         }
         is_accepted
     });

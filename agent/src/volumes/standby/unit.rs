@@ -22,7 +22,7 @@ use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_cluster::model::StandbyPhase;
 use wharf_cluster::standby::{LEASE, Leftover, Member, Observations, Report};
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
@@ -66,10 +66,9 @@ pub(super) struct Record {
     pub(super) awaits_promotion: bool,
     /// Present if this node has no role in the unit any more.
     pub(super) leftover: Option<Leftover>,
-    /// Times of the copy and of the last contact with the writer, in milliseconds since 1970. They outlive a
-    /// reboot.
-    pub(super) copied_at: Option<u64>,
-    pub(super) contacted_at: Option<u64>,
+    /// Times of the copy and of the last contact with the writer. They outlive a reboot.
+    pub(super) copied_at: Option<Timestamp>,
+    pub(super) contacted_at: Option<Timestamp>,
 }
 
 impl Record {
@@ -139,7 +138,7 @@ impl Unit {
         };
         let record: Record = serde_json::from_slice(&bytes)?;
         let now = read_clock();
-        let find_age = |time: u64| now_millis().checked_sub(time).map(Duration::from_millis);
+        let find_age = |time: Timestamp| now_millis().checked_sub(time.0).map(Duration::from_millis);
         let observations = &mut unit.status.get_mut().observations;
         if let Some(time) = record.copied_at {
             observations.note_copy(now, find_age(time).unwrap_or(UNKNOWN_AGE));

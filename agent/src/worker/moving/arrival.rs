@@ -23,7 +23,7 @@ use wharf_runtime::checkpoint::Restore;
 use super::{IMAGE_ID, MOVED_AWAY, SAVED_TASK, SavedTask, read_json, run_blocking, write_json};
 use crate::error::format_error;
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
-use crate::tasks::task::{Status, TaskAssignment, to_millis};
+use crate::tasks::task::{Status, TaskAssignment, to_timestamp};
 use crate::worker::PreparedContainer;
 use crate::worker::entry::Assignment;
 use crate::worker::requests::{ArrivalStep, ContainerRequest};
@@ -175,7 +175,7 @@ impl Runner {
             .map(|prepared| (prepared.ports.clone(), prepared.addresses.clone()))
             .unwrap_or_default();
         let pid = self.started.as_ref().and_then(|started| u32::try_from(started.pid).ok());
-        let at = to_millis(saved.started_at);
+        let at = to_timestamp(saved.started_at);
         self.set_status(Status { at, pid, ports, addresses, ..Status::new(TaskState::Running, "") });
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
 use tokio::sync::oneshot;
-use wharf_cluster::ids::Timestamp;
+
 use wharf_cluster::model::{ContainerHealth, ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, StopSignal};
 
@@ -19,7 +19,7 @@ use crate::spec;
 use crate::tasks::health::HealthLog;
 use crate::tasks::lifecycle::{ContainerRecord, SettingsChange};
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
-use crate::tasks::task::{Status, TaskAssignment, now_millis, to_millis};
+use crate::tasks::task::{Status, TaskAssignment, now, to_timestamp};
 use crate::worker::entry::Assignment;
 use crate::worker::exit::{convert_exit, describe_exit, join_messages};
 use crate::worker::requests::{ContainerRequest, StartFailure, StartOutcome, StopOutcome};
@@ -31,14 +31,14 @@ const LOST_CODE: i32 = 255;
 impl ContainerRecord {
     /// Returns whether the record belongs to this start of the program.
     pub(in crate::worker) fn is_from(&self, started: &Started) -> bool {
-        self.state.phase == ContainerPhase::Running && self.started == to_millis(started.started_at)
+        self.state.phase == ContainerPhase::Running && self.started == to_timestamp(started.started_at)
     }
 }
 
 impl Runner {
     /// Reports that a standalone container has been created. Its program waits for a user.
     pub(in crate::worker) fn report_created(&mut self) {
-        self.record = Some(ContainerRecord::new(now_millis()));
+        self.record = Some(ContainerRecord::new(now()));
         self.observed.program = Some(ProgramGoal::Stopped);
         self.set_status(Status::new(TaskState::Running, ""));
     }
@@ -47,7 +47,7 @@ impl Runner {
     pub(in crate::worker) fn adopt_container(&mut self, assignment: &Assignment) {
         let is_standalone = assignment.0.as_ref().is_some_and(|task| task.lifecycle().is_some());
         if is_standalone && self.record.is_none() && self.observed.container != ObservedContainer::None {
-            self.record = Some(ContainerRecord::new(now_millis()));
+            self.record = Some(ContainerRecord::new(now()));
             self.observed.program = Some(ProgramGoal::Started);
             self.observed.state = Some(TaskState::Running);
         }
@@ -61,7 +61,7 @@ impl Runner {
             record.state.phase = ContainerPhase::Running;
             record.state.health = has_health_check.then_some(ContainerHealth::Starting);
             record.state.error.clear();
-            record.started = to_millis(started.started_at);
+            record.started = to_timestamp(started.started_at);
             if let Some(entry) = self.worker.tasks.lock().get(&self.id) {
                 *entry.health.lock() = HealthLog::default();
             }
@@ -116,7 +116,7 @@ impl Runner {
         // Without an exit status, the machine was restarted, and the runtime no longer knows the container.
         let Some(exit) = &self.exit else {
             if record.state.phase == ContainerPhase::Running {
-                record.state.finished = Some(Timestamp(now_millis()));
+                record.state.finished = Some(now());
                 last_exit = Some(TaskExit { code: LOST_CODE, oom_killed: false, signal: None });
                 message = "the node was restarted".to_owned();
             }
@@ -124,9 +124,9 @@ impl Runner {
             return (last_exit, message);
         };
         // An agent that was killed may have recorded this exit already.
-        let finished = to_millis(exit.finished_at);
+        let finished = to_timestamp(exit.finished_at);
         if record.state.phase == ContainerPhase::Running
-            || record.state.finished.is_none_or(|recorded| recorded.0 != finished)
+            || record.state.finished.is_none_or(|recorded| recorded != finished)
         {
             // This also decides whether the restart policy starts the program again.
             record.record_exit(policy, exit.code, finished, run_time(exit));

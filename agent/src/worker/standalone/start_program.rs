@@ -8,7 +8,7 @@ use wharf_runtime::api::{CreateError, Started};
 use wharf_runtime::checkpoint::Restore;
 
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal, Step};
-use crate::tasks::task::{Status, TaskAssignment, now_millis};
+use crate::tasks::task::{Status, TaskAssignment, now};
 use crate::worker::ordering::permit::run_with_permit;
 use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::requests::StartFailure;
@@ -57,8 +57,8 @@ impl Runner {
         if record.state.phase != ContainerPhase::Restarting || !self.start_waiters.is_empty() {
             return true;
         }
-        let since_exit = now_millis().saturating_sub(record.state.finished.map_or(0, |at| at.0));
-        let delay = record.restart_delay.saturating_sub(Duration::from_millis(since_exit));
+        let since_exit = now().duration_since(record.state.finished.unwrap_or_default());
+        let delay = record.restart_delay.saturating_sub(since_exit);
         tokio::select! {
             () = tokio::time::sleep(delay) => true,
             Some(request) = self.requests.recv() => {
@@ -133,7 +133,7 @@ impl Runner {
             // is not repeated. If the program has never run, the container stays `Created`.
             if is_restart {
                 let policy = record.restart_policy(task);
-                record.record_exit(policy, failure.code, now_millis(), Duration::ZERO);
+                record.record_exit(policy, failure.code, now(), Duration::ZERO);
             } else if record.state.phase != ContainerPhase::Created {
                 record.state.phase = ContainerPhase::Exited;
             }

@@ -9,7 +9,7 @@ use wharf_runtime::api::Started;
 use crate::error::format_error;
 use crate::tasks::hooks;
 use crate::tasks::next_step::ObservedContainer;
-use crate::tasks::task::{Status, now_millis, to_millis};
+use crate::tasks::task::{Status, now, to_timestamp};
 use crate::worker::prepared::StopHooks;
 use crate::worker::runner::Runner;
 use crate::worker::{FailureCause, PreparedContainer};
@@ -36,7 +36,7 @@ impl Runner {
         let ports = prepared.ports.clone();
         let addresses = prepared.addresses.clone();
         self.report(Status {
-            at: to_millis(started.started_at),
+            at: to_timestamp(started.started_at),
             pid: u32::try_from(started.pid).ok(),
             ports,
             addresses,
@@ -76,9 +76,8 @@ impl Runner {
             return Duration::ZERO;
         };
         let directory = self.worker.components.node_config.task_dir(self.id);
-        let mut progress =
-            StopHooks::load(&directory).unwrap_or(StopHooks { started: now_millis(), finished: 0 });
-        let spent = Duration::from_millis(now_millis().saturating_sub(progress.started));
+        let mut progress = StopHooks::load(&directory).unwrap_or(StopHooks { started: now(), finished: 0 });
+        let spent = now().duration_since(progress.started);
         let start = Instant::now();
         let record = |progress: StopHooks| {
             // Without the record, the next agent process repeats the hooks.
@@ -89,7 +88,7 @@ impl Runner {
         record(progress);
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
-        let timeout = Duration::from_millis(prepared.stop_grace).saturating_sub(spent);
+        let timeout = prepared.stop_grace.to_duration().saturating_sub(spent);
         let remaining = prepared.hooks.pre_stop.get(progress.finished..).unwrap_or_default();
         let on_success = || {
             progress.finished += 1;

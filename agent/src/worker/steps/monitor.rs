@@ -15,7 +15,7 @@ use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
 use crate::tasks::health::HealthMonitor;
 use crate::tasks::next_step::ObservedContainer;
-use crate::tasks::task::{Status, to_millis};
+use crate::tasks::task::{Status, to_timestamp};
 use crate::worker::FailureCause;
 use crate::worker::exit::join_messages;
 use crate::worker::networks::NetworkState;
@@ -211,7 +211,7 @@ impl Runner {
             return;
         }
         let state = if has_health_check { TaskState::Starting } else { TaskState::Running };
-        self.report(Status { at: to_millis(started.started_at), ..container.status(state) });
+        self.report(Status { at: to_timestamp(started.started_at), ..container.status(state) });
         // After a restart of the agent, `report` ignores a state that the task had reached before. The
         // message, or whether the container is paused, may have changed since then.
         if let (Some(state), Some(last)) = (self.observed.state, self.worker.components.reports.get(self.id))

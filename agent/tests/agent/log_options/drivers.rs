@@ -1,5 +1,6 @@
 //! Each option that the manual lists for a log driver reaches the settings of the shim.
 
+use wharf_cluster::ids::Millis;
 use wharf_runtime::logs::{FluentdOptions, GelfCompression, GelfOptions, LogOptions};
 
 use super::{Pairs, create_options, to_map};
@@ -25,11 +26,11 @@ fn options_of_fluentd_are_read() {
     let expected = FluentdOptions {
         address: "tls://127.0.0.1:1".to_owned(),
         in_background: true,
-        retry_wait: 2000,
+        retry_wait: Millis(2000),
         max_retries: 3,
         sub_second: true,
         acknowledged: true,
-        timeout: 4000,
+        timeout: Millis(4000),
     };
     assert_eq!(create("fluentd", &options).fluentd, expected);
 }
@@ -48,7 +49,7 @@ fn options_of_gelf_are_read() {
         ];
         let address = GELF_ADDRESS.1.to_owned();
         let expected =
-            GelfOptions { address, compression, level: 9, max_reconnects: 5, reconnect_delay: 2000 };
+            GelfOptions { address, compression, level: 9, max_reconnects: 5, reconnect_delay: Millis(2000) };
         assert_eq!(create("gelf", &options).gelf, expected);
     }
 }
@@ -66,7 +67,7 @@ fn options_of_loki_are_read() {
     ];
     let loki = create("loki", &options).loki;
     assert_eq!((loki.tenant.as_deref(), loki.retries, loki.no_file), (Some("shop"), 3, true));
-    assert_eq!([loki.timeout, loki.min_backoff, loki.max_backoff], [2000, 40, 330_000]);
+    assert_eq!([loki.timeout, loki.min_backoff, loki.max_backoff], [2000, 40, 330_000].map(Millis));
 }
 
 #[test]

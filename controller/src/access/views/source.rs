@@ -83,7 +83,7 @@ fn convert_source(state: &State, source: &model::Source) -> v1::Source {
         skipped_branches: source.skipped_branches.clone(),
         created: source.created.0,
         has_ca: !source.ca_pem.is_empty(),
-        keep_preview_data: source.keep_preview_data.unwrap_or_default(),
+        keep_preview_data: source.keep_preview_data.unwrap_or_default().0,
         former_previews: former_previews.collect(),
     }
 }

@@ -5,6 +5,7 @@
 //! its record with the record of a new cookie.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use tonic::Status;
@@ -137,7 +138,7 @@ fn create_session(
 ) -> Result<(String, ConsoleSession), Status> {
     let secret = generate_secret()?;
     let lifetime_seconds = if is_link { LINK_SECONDS } else { SESSION_SECONDS };
-    let latest_end = clock::now().plus_millis(1000 * lifetime_seconds);
+    let latest_end = clock::now().plus(Duration::from_secs(lifetime_seconds));
     // The account's present expiry is copied: another login of the same person renews the account, but must
     // not renew this session.
     let account_end = match state.account(holder) {

@@ -1,7 +1,7 @@
 //! Sets the cluster's time back to the time of the controllers' clocks.
 //!
 //! The time in the replicated state normally never decreases. If the clocks were once wrong and far ahead,
-//! the cluster's time stays ahead after they are corrected. The "lead" is this difference, in milliseconds.
+//! the cluster's time stays ahead after they are corrected. The "lead" is this difference.
 
 use std::time::Duration;
 
@@ -25,28 +25,28 @@ pub(super) async fn reset(call: &Call, request: ResetTimeRequest) -> Result<Rese
     let clocks = read_clocks(call)?;
     // From within the cluster, clocks that are behind look the same as a cluster time that is ahead. The
     // client's clock is an independent reference.
-    let difference = clocks.0.abs_diff(request.clock);
-    if difference > millis(MAX_CLOCK_DIFFERENCE) {
+    let difference = clocks.abs_diff(Timestamp(request.clock));
+    if difference > MAX_CLOCK_DIFFERENCE {
         return Err(Status::failed_precondition(format!(
             "the clocks of the controllers and of this computer differ by {}; correct them first, for example with: \
              timedatectl set-ntp true",
-            humantime::format_duration(Duration::from_secs(difference / 1000))
+            humantime::format_duration(Duration::from_secs(difference.as_secs()))
         )));
     }
-    let lead = call.proposer.now().max(state.now()).millis_since(clocks);
-    if lead < millis(MIN_LEAD) {
+    let lead = call.proposer.now().max(state.now()).duration_since(clocks);
+    if lead < MIN_LEAD {
         return Ok(ResetTimeResponse::default());
     }
     // A client that disconnects must not leave the leader's clock and the state at different times.
     let call = call.clone();
     let change = tokio::spawn(async move { set_back(&call, &request.request_id, lead).await });
     change.await.map_err(|error| Status::internal(format!("the request failed: {error}")))??;
-    Ok(ResetTimeResponse { lead })
+    Ok(ResetTimeResponse { lead: millis(lead) })
 }
 
 /// Proposes the earlier time. The leader's background loops are paused first: they remember timestamps, and a
 /// single command with the previous time would undo the change.
-async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Status> {
+async fn set_back(call: &Call, request_id: &[u8], lead: Duration) -> Result<(), Status> {
     let _pause = call.extension::<LoopControl>().pause().await;
     // Another request may have come first.
     let to = read_clocks(call)?;
@@ -57,7 +57,7 @@ async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Statu
     let change = async {
         // This read gives commands that already carry the previous time a chance to enter the log first.
         call.read_latest().await?;
-        write(call, request_id, Command::SetTimeBack { from: to.plus_millis(lead), to }).await
+        write(call, request_id, Command::SetTimeBack { from: to.plus(lead), to }).await
     };
     let result = change.await;
     call.proposer.stop_clock();

@@ -40,7 +40,7 @@ fn describe_state(state: &State, index: u64, term: u64) -> Result<Header, Status
         .ok_or_else(|| Status::unavailable("the cluster is still being created; try again"))?;
     Ok(Header {
         cluster: info.id.clone(),
-        taken_at: clock::now().0,
+        taken_at: clock::now(),
         index,
         term,
         version: OWN_VERSION.to_owned(),

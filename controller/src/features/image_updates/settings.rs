@@ -1,12 +1,12 @@
 //! Settings for the services that follow new images because of labels, under the names of the options of
 //! `wharf image updates`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use tonic::Status;
 
 use crate::access::{Call, write};
-use wharf_cluster::{command::Command, error::InvalidValue, model::ImageLabels};
+use wharf_cluster::{command::Command, error::InvalidValue, ids::Millis, model::ImageLabels};
 use wharf_proto::{
     convert::check_text,
     v1::{ImageUpdateSettings, SetImageUpdatesRequest},
@@ -47,7 +47,7 @@ fn change(labels: &mut ImageLabels, name: &str, value: &str) -> Result<(), Inval
 
 fn describe(ImageLabels { reads_watchtower, filter, policy }: &ImageLabels) -> BTreeMap<String, String> {
     let name_switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
-    let format_time = |millis| humantime::format_duration(Duration::from_millis(millis)).to_string();
+    let format_time = |time: Millis| humantime::format_duration(time.to_duration()).to_string();
     let all = [
         ("watchtower-labels", name_switch(*reads_watchtower)),
         ("label", filter.clone()),

@@ -180,8 +180,8 @@ async fn store_account(
         Some((_, account)) => account.id.clone(),
         None => generate_account_id().map_err(|error| Status::internal(error.to_string()))?.into(),
     };
-    let end = clock::now().plus_millis(provider.lifetime);
-    let tolerance = EXPIRY_TOLERANCE.min(Duration::from_millis(provider.lifetime / 10));
+    let end = clock::now().plus(provider.lifetime);
+    let tolerance = EXPIRY_TOLERANCE.min(Duration::from_millis(provider.lifetime.0 / 10));
     let known_end = existing.and_then(|(_, account)| account.expires);
     let account = Account {
         id: id.clone(),

@@ -19,6 +19,7 @@ use wharf_cluster::{
     access::{Action, Rights, check_connection},
     command::Command,
     handlers::derive_events,
+    ids::Millis,
     level::Level,
     model::{NotifyChange, NotifyTarget, SentMessage, Silence, StackPattern, TargetSpec},
     state::State,
@@ -37,9 +38,8 @@ use wharf_tls::parse_authorities;
 
 /// Longest duration of a test. Clients wait for 20 seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
-const DAY: u64 = 24 * 3600 * 1000;
-/// Limits of the interval of calls, and longest silence, in milliseconds.
-const INTERVALS: std::ops::RangeInclusive<u64> = 5000..=DAY;
+/// Limits of the interval of calls, and longest silence.
+const INTERVALS: std::ops::RangeInclusive<Millis> = Millis::from_secs(5)..=Millis::from_days(1);
 const MAX_SILENCE: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_PATTERNS: usize = 64;
 const MAX_CA_BYTES: usize = 64 << 10;
@@ -90,7 +90,7 @@ fn check_target_name(name: &str) -> Result<(), Status> {
 fn check_settings(request: &AddTargetRequest) -> Result<Vec<StackPattern>, Status> {
     check_target_name(&request.name)?;
     let has_filter = !request.stacks.is_empty() || request.critical_only || request.deployments;
-    let fault = if request.interval != 0 && !INTERVALS.contains(&request.interval) {
+    let fault = if request.interval != 0 && !INTERVALS.contains(&Millis(request.interval)) {
         "interval: must be between 5 seconds and a day".to_owned()
     } else if request.interval != 0 && has_filter {
         "interval: a call has no messages, so it can have no filter".to_owned()
@@ -116,7 +116,7 @@ fn create_spec(
     request: &AddTargetRequest,
 ) -> Result<(TargetSpec, (String, u16)), Status> {
     let stacks = check_settings(request)?;
-    let endpoint = parse_url(&request.url, request.interval)
+    let endpoint = parse_url(&request.url, Millis(request.interval))
         .map_err(|error| Status::invalid_argument(format!("url: {error:#}")))?;
     let needed = endpoint.find_level();
     if state.level() < needed {
@@ -140,7 +140,7 @@ fn create_spec(
         stacks,
         is_critical_only: request.critical_only,
         reports_deployments: request.deployments,
-        interval: request.interval,
+        interval: Millis(request.interval),
     };
     Ok((spec, (host.to_owned(), port)))
 }
@@ -190,7 +190,7 @@ fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {
         stacks: spec.stacks.iter().map(ToString::to_string).collect(),
         critical_only: spec.is_critical_only,
         deployments: spec.reports_deployments,
-        interval: spec.interval,
+        interval: spec.interval.0,
         waiting: target.waiting.len() as u64,
         failure: if has_rights {
             target.failure.clone()

@@ -23,6 +23,7 @@ use crate::{
 use wharf_cluster::{
     access::Rights,
     command::Command,
+    ids::Millis,
     level::Level,
     model::{Message, NotifyChange, NotifyTarget, TargetSpec},
 };
@@ -45,8 +46,8 @@ pub(super) fn name_secret(target: &str) -> String {
 }
 
 /// Reads the URL of a target with this interval.
-pub(super) fn parse_url(url: &str, interval: u64) -> anyhow::Result<Endpoint> {
-    if interval == 0 { Endpoint::parse(url) } else { Endpoint::parse_call(url) }
+pub(super) fn parse_url(url: &str, interval: Millis) -> anyhow::Result<Endpoint> {
+    if interval.is_zero() { Endpoint::parse(url) } else { Endpoint::parse_call(url) }
 }
 
 /// Serves a target until it has no more work.
@@ -56,7 +57,7 @@ pub(super) async fn run(
     memory: Arc<Mutex<DeliveryState>>,
 ) -> Result<(), WriteError> {
     let mut delays = RetryDelays::default();
-    let interval = Duration::from_millis(spec.interval);
+    let interval = spec.interval.to_duration();
     let mut memory = memory.lock().await;
     loop {
         let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };

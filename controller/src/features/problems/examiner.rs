@@ -122,11 +122,11 @@ impl Examiner {
     pub fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
         self.fill_queue(facts);
         let mut of_controllers = find_controller_problems(&facts.controllers);
-        of_controllers.extend(find_timing_problems(facts.timing, facts.now.0));
+        of_controllers.extend(find_timing_problems(facts.timing, facts.now));
         let repository = facts.state.cluster_repository();
         of_controllers.extend(
             repository
-                .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now.0)),
+                .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now)),
         );
         self.tracker.record(Part::Controllers, of_controllers);
         if let Some(measurements) = &facts.measurements {
@@ -211,7 +211,7 @@ impl Examiner {
             // Each round examines them without the queue.
             Part::Controllers | Part::Measurements => return None,
             Part::Certificates => {
-                let real_time = facts.timing.clocks.map_or(*now, |clocks| Timestamp(clocks).min(*now));
+                let real_time = facts.timing.clocks.map_or(*now, |clocks| clocks.min(*now));
                 let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
                 let of_records = (list_managed_hosts(state, routing).into_iter())
                     .filter_map(|host| find_record_problem(&host, &state.host_records(&host.name)?.status));
@@ -283,9 +283,9 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     if state.active_backup_policy(volume).is_none() {
         return Examination::default();
     }
-    let overdue = find_overdue_time(volume).map(Timestamp);
+    let overdue = find_overdue_time(volume);
     let view = crate::access::views::convert_backups(state, volume);
-    let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now.0);
+    let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     if let Some((problem, absence)) =
         problem.as_mut().zip(find_absent_node(state, volume.nodes.keys().copied()))
     {

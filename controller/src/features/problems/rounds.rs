@@ -109,7 +109,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         let is_new = list.is_some();
         if let Some(list) = list {
             compiled = list;
-            term.0.past.lock().observe(&compiled, core.proposer.now().0);
+            term.0.past.lock().observe(&compiled, core.proposer.now());
         }
         let has_new_lines = tails.update(&compiled, &state, &sessions);
         drop(state);

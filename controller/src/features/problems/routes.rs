@@ -132,18 +132,18 @@ impl RouteIndex {
         let source = &self.routing.sources[*position];
         let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
         // A cheap first check. Most routes have only a few failures, and their tasks need not be examined.
-        find_route_errors(&v1::Route::default(), traffic, now.0)?;
+        find_route_errors(&v1::Route::default(), traffic, now)?;
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
         let view = describe_route(state, &self.entrances, route, source, None, now);
-        let mut problem = find_route_errors(&view, traffic, now.0)?;
+        let mut problem = find_route_errors(&view, traffic, now)?;
         // An update is not suspected if the last failure (0 if unknown) was before it.
         let failed_before_update = outcomes.last_failure > 0 && outcomes.last_failure < traffic.replaced;
         if let Some(service) = list_backends(route).find_map(|id| state.service(id))
             && !failed_before_update
         {
-            suspect_update(&mut problem, state, service, now.0);
+            suspect_update(&mut problem, state, service, now);
         }
         Some(problem)
     }

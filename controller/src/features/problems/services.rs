@@ -80,7 +80,7 @@ pub(super) fn examine_service(
     let tasks: Vec<_> = slots.iter().flatten().map(|task| convert_task(state, task)).collect();
     let view = convert_service(state, service);
     let mut problem =
-        find_service_problem(&view, &tasks, now.0).or_else(|| find_ended_server(&view, &tasks, has_route));
+        find_service_problem(&view, &tasks, now).or_else(|| find_ended_server(&view, &tasks, has_route));
     // Add the cause.
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
     let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
@@ -96,7 +96,7 @@ pub(super) fn examine_service(
             let unplaced =
                 || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
             if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
-                explain_stranded_volume(problem, volume, now.0);
+                explain_stranded_volume(problem, volume, now);
                 if volume.absence != NodeAbsence::Drained {
                     explain_takeover(problem, state, volume.name);
                 }
@@ -109,14 +109,14 @@ pub(super) fn examine_service(
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
         Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {
-            suspect_update(problem, state, service, now.0);
+            suspect_update(problem, state, service, now);
         }
         _ => {}
     }
     let update = assess(state, service, now);
     let deadlines = [
         mentions_backup_age.then(|| now.plus(AGE_INTERVAL)),
-        find_next_deadline(&view, &tasks, now.0).map(Timestamp),
+        find_next_deadline(&view, &tasks, now),
         update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
     ];
     let of_image = update.and_then(|update| find_image_problem(service, &update, now));
@@ -158,7 +158,7 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
             name: &volume.name,
             node: state.node(*id).map_or(&**node, |node| node.name.as_str()),
             absence,
-            last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at.0),
+            last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at),
             other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
         })
     })
@@ -188,7 +188,7 @@ fn excuse_stopped_job(state: &State, problem: &mut Problem) {
 fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
     let is_calm = |task: &Task| {
         let node = task.node.and_then(|node| state.node(node));
-        is_settled(task, now.0)
+        is_settled(task, now)
             && (task.is_final() || node.is_some_and(|node| node.status.state == NodeState::Ready))
     };
     match tasks.last() {

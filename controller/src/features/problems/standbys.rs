@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 impl Examination {
     /// Adds the problems of a volume's standby.
     pub(super) fn with_standby(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
-        let problems = find_standby_problems(state, volume, now.0);
+        let problems = find_standby_problems(state, volume, now);
         if volume.spec.standby.is_some() || !problems.is_empty() {
             self.repeat_by(now.plus(INTERVAL));
         }

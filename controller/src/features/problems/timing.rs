@@ -2,7 +2,7 @@
 //! this term, during which the cluster had no leader.
 //!
 //! Each controller reports its last period without a leader as a pair: its length, and its age (the time
-//! since it ended). All values are in milliseconds.
+//! since it ended). Both are in milliseconds.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ const ELECTION_TIME: Duration = Duration::from_secs(10);
 
 /// Updates the timing. It keeps the longest outage, because a controller forgets its own when it stops.
 pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration) {
-    timing.term_age = millis(term_age);
-    timing.clocks = core.proposer.read_clocks().map(|time| time.0);
+    timing.term_age = term_age;
+    timing.clocks = core.proposer.read_clocks();
     // The reports of the others are needed too, because this leader may have just been started.
     let own_outage = core.leader_timeout.find_last_outage().map(|(time, age)| (millis(time), millis(age)));
     let peer_outages = core.peer_statuses.latest().into_values().map(|report| {
@@ -25,6 +25,7 @@ pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration
     });
     let before_term = peer_outages
         .chain(own_outage)
-        .filter(|(_, age)| Duration::from_millis(age.abs_diff(timing.term_age)) <= ELECTION_TIME);
-    timing.outage = before_term.map(|(time, _)| time).fold(timing.outage, u64::max);
+        .filter(|(_, age)| Duration::from_millis(age.abs_diff(millis(term_age))) <= ELECTION_TIME);
+    timing.outage =
+        before_term.map(|(time, _)| Duration::from_millis(time)).fold(timing.outage, Duration::max);
 }

@@ -89,7 +89,7 @@ impl DnsClient {
 
     /// Returns the time until all name servers have a new record.
     pub(super) fn delay(&self) -> Duration {
-        Duration::from_millis(self.provider.delay)
+        self.provider.delay.to_duration()
     }
 
     /// Returns advice for the user, for the case that the CA has not found the TXT record.

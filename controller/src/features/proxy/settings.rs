@@ -21,6 +21,7 @@ use wharf_cluster::model::{
     NodeState, ProxySettings,
 };
 use wharf_cluster::{
+    ids::Millis,
     routing::{Routing, addresses::find_domain},
     state::State,
 };
@@ -28,7 +29,7 @@ use wharf_routes::{host::parse_host, labels::FileDeclarations, rule::parse_range
 use wharf_tls::parse_authorities;
 
 const CLOUDFLARE_URL: &str = "https://api.cloudflare.com/client/v4";
-const DEFAULT_DNS_DELAY: u64 = 60_000;
+const DEFAULT_DNS_DELAY: Millis = Millis::from_mins(1);
 const MAX_DNS_DELAY: Duration = Duration::from_secs(3600);
 /// Largest size of a value in bytes.
 const MAX_VALUE_BYTES: usize = 64 << 10;
@@ -89,10 +90,7 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("dns-take-over", join(takeovers)),
         ("dns-resolvers", join(&acme.resolvers)),
         ("dns-url", join(acme.dns.iter().map(|dns| &dns.url))),
-        (
-            "dns-delay",
-            join(acme.dns.iter().map(|dns| humantime::format_duration(Duration::from_millis(dns.delay)))),
-        ),
+        ("dns-delay", join(acme.dns.iter().map(|dns| humantime::format_duration(dns.delay.to_duration())))),
     ];
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -271,8 +269,7 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 .ok()
                 .filter(|delay| *delay <= MAX_DNS_DELAY)
                 .context("must be a duration up to 1h, such as 2m")?;
-            acme.dns.as_mut().context("needs --dns-provider")?.delay =
-                u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+            acme.dns.as_mut().context("needs --dns-provider")?.delay = delay.into();
         }
         "dns-records" => {
             let is_domain = |host: &String| {

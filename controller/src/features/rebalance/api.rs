@@ -17,7 +17,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
-    ids::{NodeId, RequestId, ServiceId},
+    ids::{Millis, NodeId, RequestId, ServiceId},
     keywords::Keyword,
     level::Level,
     model::{RebalanceGoal, RebalanceMove, ServiceName},
@@ -35,8 +35,8 @@ const MAX_STARTS: usize = 20;
 /// Time for which a plan waits until the nodes have reported their new tasks.
 const REPORT_TIME: Duration = Duration::from_secs(8);
 const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits of the time for which a node has to be stable, in milliseconds.
-const STABLE_TIMES: std::ops::RangeInclusive<u64> = 1_000..=24 * 60 * 60_000;
+/// Limits of the time for which a node has to be stable.
+const STABLE_TIMES: std::ops::RangeInclusive<Millis> = Millis::from_secs(1)..=Millis::from_days(1);
 
 fn describe_panic() -> Status {
     Status::internal("cannot make the plan; the leader's log has the cause")
@@ -173,18 +173,18 @@ fn convert_progress(progress: MoveProgress) -> v1::RebalanceProgress {
 /// Changes some settings, and returns all.
 pub(crate) async fn set(call: &Call, request: v1::SetBalanceRequest) -> Result<v1::BalanceSettings, Status> {
     let mut settings = call.read_latest().await?.state.balance_settings();
-    if let Some(millis) = request.stable_millis {
-        if millis != 0 && !STABLE_TIMES.contains(&millis) {
+    if let Some(time) = request.stable_millis.map(Millis) {
+        if !time.is_zero() && !STABLE_TIMES.contains(&time) {
             return Err(Status::invalid_argument("--stable-for: must be from 1s to 24h"));
         }
-        settings.stable_time = (millis != 0).then_some(millis);
+        settings.stable_time = (!time.is_zero()).then_some(time);
     }
     settings.checks_node_loss = request.checks_node_loss.unwrap_or(settings.checks_node_loss);
     if request.stable_millis.is_some() || request.checks_node_loss.is_some() {
         write(call, &request.request_id, Command::SetBalance { settings }).await?;
     }
     Ok(v1::BalanceSettings {
-        stable_millis: settings.stable_time.unwrap_or(0),
+        stable_millis: settings.stable_time.unwrap_or_default().0,
         checks_node_loss: settings.checks_node_loss,
     })
 }

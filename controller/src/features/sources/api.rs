@@ -15,6 +15,7 @@ use crate::{
 use wharf_cluster::{
     access::{Action, check_connection},
     command::SourceChange,
+    ids::Millis,
     level::Level,
     model::{DeploymentState, Source, SourceSecret, SourceSpec},
     sources::{DEFAULT_KEEP_TIME, Remote, check_source},
@@ -37,7 +38,8 @@ const MAX_VARIABLES_BYTES: usize = 64 << 10;
 /// Largest size of the certificates of authorities, in bytes.
 const MAX_CA_BYTES: usize = 64 << 10;
 /// Longest time for which the data of previews is kept, unless it stays for ever: ten years.
-const MAX_KEEP_TIME: u64 = 3650 * 24 * 3_600_000;
+const MAX_KEEP_TIME: Millis = Millis::from_days(3650);
+const MIN_KEEP_TIME: Millis = Millis::from_secs(1);
 /// Largest number of keys of one server.
 const MAX_GIVEN_HOST_KEYS: usize = 8;
 
@@ -209,10 +211,10 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
 
 /// Returns the time for which a source keeps the data of former previews. An existing source deletes none
 /// until a user asks for that.
-fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<u64>, Status> {
-    match (request.keep_preview_data, state.source(&request.name)) {
-        (Some(0), _) => Ok(None),
-        (Some(time @ 1000..=MAX_KEEP_TIME), _) => Ok(Some(time)),
+fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<Millis>, Status> {
+    match (request.keep_preview_data.map(Millis), state.source(&request.name)) {
+        (Some(Millis::ZERO), _) => Ok(None),
+        (Some(time), _) if (MIN_KEEP_TIME..=MAX_KEEP_TIME).contains(&time) => Ok(Some(time)),
         (Some(_), _) => Err(Status::invalid_argument("keep-preview-data: must be between 1s and 10 years")),
         (None, Some(existing)) => Ok(existing.keep_preview_data),
         (None, None) => Ok((state.level() >= Level::SEVENTH).then_some(DEFAULT_KEEP_TIME)),

@@ -100,7 +100,7 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
             tracing::debug!(source = &*name, %error, "cannot record a look at a repository; looking again");
             continue;
         }
-        let interval = Duration::from_millis(source.spec.interval);
+        let interval = source.spec.interval.to_duration();
         let interval = if is_failure_new { interval.min(RETRY_INTERVAL) } else { interval };
         tokio::select! {
             () = signals.requested.notified() => last_full = None,

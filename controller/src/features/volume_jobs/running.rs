@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::core::{Core, Extension};
 use wharf_cluster::{
     access::{Action, Rights, Subject},
+    ids::Timestamp,
     model::RUN_STACK,
     state::State,
 };
@@ -48,7 +49,7 @@ pub(crate) struct RunningJob {
     pub(crate) volumes: Vec<String>,
     /// Stacks whose roles apply.
     stacks: Vec<String>,
-    started: u64,
+    started: Timestamp,
     status: Mutex<JobStatus>,
     cancelled: CancellationToken,
 }
@@ -75,15 +76,15 @@ impl RunningJobs {
     ) -> Arc<RunningJob> {
         let owners = volumes.iter().map(|name| Subject::Volume(name).find_owner(state).unwrap_or(RUN_STACK));
         let stacks = stack.into_iter().chain(owners).map(str::to_owned).collect();
-        let started = crate::base::clock::now().0;
+        let started = crate::base::clock::now();
         let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
         // Ids are derived from the clock, so that a user who cancels a job of an earlier leader does not hit
         // another job.
         let others: Vec<_> = jobs.iter().filter_map(Weak::upgrade).collect();
-        let mut ids = (started..).map(|number| format!("{:08x}", number & 0xffff_ffff));
+        let mut ids = (started.0..).map(|number| format!("{:08x}", number & 0xffff_ffff));
         let id = ids.find(|id| others.iter().all(|other| other.id != *id)).unwrap_or_default();
-        let status = Mutex::new(JobStatus { advanced: started, ..JobStatus::default() });
+        let status = Mutex::new(JobStatus { advanced: started.0, ..JobStatus::default() });
         let job = Arc::new(RunningJob {
             id,
             kind,
@@ -200,7 +201,7 @@ impl RunningJob {
     /// stack.
     pub(super) fn describe_wait(&self) -> String {
         let age = humantime::format_duration(Duration::from_secs(
-            crate::base::clock::now().0.saturating_sub(self.started) / 1_000,
+            crate::base::clock::now().duration_since(self.started).as_secs(),
         ));
         let RunningJob { id, kind, .. } = self;
         format!(
@@ -223,7 +224,7 @@ impl RunningJob {
             id: self.id.clone(),
             kind: self.kind.to_owned(),
             volumes: self.volumes.clone(),
-            started: self.started,
+            started: self.started.0,
             step: format!("{}{lock}", status.step),
             bytes: parts().map(count_bytes).fold(0, u64::saturating_add),
             total: parts().map(|part| part.total).fold(0, u64::saturating_add),

@@ -5,6 +5,7 @@
 //! tables below rename and format it. So a new field appears without a change here. The parts in
 //! `CUSTOM_FORMATS` have their own code.
 
+use crate::ids::Millis;
 use crate::model::{
     Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
 };
@@ -354,7 +355,7 @@ fn to_kebab_case(text: &str) -> String {
 fn format_number(name: &str, number: &str) -> String {
     let Ok(value) = number.parse::<u64>() else { return number.to_owned() };
     if DURATIONS.contains(&name) {
-        format_duration(value)
+        format_duration(Millis(value))
     } else if SIZES.contains(&name) || name.ends_with("_size") {
         wharf_units::format_exact_bytes(value)
     } else if name.ends_with(".cpus") && name.starts_with("deploy.resources.") {
@@ -366,8 +367,8 @@ fn format_number(name: &str, number: &str) -> String {
     }
 }
 
-/// Formats a time in milliseconds as in a Compose file: `1m30s`.
-fn format_duration(millis: u64) -> String {
+/// Formats a duration as in a Compose file: `1m30s`.
+fn format_duration(Millis(millis): Millis) -> String {
     let parts = [
         (millis / 3_600_000, "h"),
         (millis / 60_000 % 60, "m"),

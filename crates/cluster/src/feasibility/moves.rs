@@ -6,7 +6,7 @@
 use super::{Candidate, Locations, compute_allocation};
 use crate::{
     error::Obstacle,
-    ids::{NodeId, Timestamp},
+    ids::{Millis, NodeId, Timestamp},
     level::Level,
     model::{
         Allocation, Devices, Distance, Mode, Mount, MountKind, NetworkMode, NodeState, PortMode,
@@ -152,13 +152,14 @@ pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
     if !task.rebalances || !task.is_wanted() {
         return false;
     }
-    let batch_time =
-        state.service(task.service).map_or(0, |service| service.active_update_config().batch_time());
+    let batch_time = state
+        .service(task.service)
+        .map_or(Millis::ZERO, |service| service.active_update_config().batch_time());
     let is_live = |other: &Task| {
         let node = other.node.and_then(|node| state.node(node));
         !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
     };
-    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus_millis(batch_time))
+    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
         || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
 }
 

@@ -109,7 +109,9 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
         return None;
     }
     let has_conditions = || {
-        policy.min_age > 0 || !policy.window.is_empty() || !list_volumes_to_back_up(state, service).is_empty()
+        !policy.min_age.is_zero()
+            || !policy.window.is_empty()
+            || !list_volumes_to_back_up(state, service).is_empty()
     };
     if history.skips(image) {
         Some("it has left the other one before")

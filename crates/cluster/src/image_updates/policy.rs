@@ -5,7 +5,7 @@
 
 use crate::{
     error::InvalidValue,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     model::{ImageLabels, ImagePolicy, Schedule, ServiceSpec},
     state::State,
     timetable::{ScheduleError, Timetable, format_time},
@@ -15,11 +15,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// Beginning of Watchtower's labels.
 pub const WATCHTOWER_PREFIX: &str = "com.centurylinklabs.watchtower.";
-/// Shortest time between two checks in milliseconds.
-const MIN_INTERVAL: u64 = 1_000;
-const DAY: u64 = 24 * 3_600_000;
-/// Longest interval and age in milliseconds.
-const MAX_TIME: u64 = 365 * DAY;
+/// Shortest time between two checks.
+const MIN_INTERVAL: Millis = Millis::from_secs(1);
+/// Longest interval and age.
+const MAX_TIME: Millis = Millis::from_days(365);
 /// Time for which the window is open after each of its times.
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -91,23 +90,23 @@ fn is_true(value: &str) -> bool {
     matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True")
 }
 
-/// Parses Watchtower's `cooldown-delay`, which also has weeks and months. Returns milliseconds.
-fn parse_cooldown(text: &str) -> Option<u64> {
+/// Parses Watchtower's `cooldown-delay`, which also has weeks and months.
+fn parse_cooldown(text: &str) -> Option<Millis> {
     let parse_days = |unit: char, days: u64| {
-        Some(text.strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(days * DAY))
+        Some(Millis::from_days(text.strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(days)))
     };
     let time = parse_days('w', 7).or_else(|| parse_days('M', 30)).or_else(|| parse_time(text).ok());
-    time.or((text == "0").then_some(0)).filter(|time| *time <= MAX_TIME)
+    time.or((text == "0").then_some(Millis::ZERO)).filter(|time| *time <= MAX_TIME)
 }
 
-/// Parses a duration of Compose, or whole days. Returns milliseconds.
-fn parse_time(text: &str) -> Result<u64, InvalidValue> {
+/// Parses a duration of Compose, or whole days.
+fn parse_time(text: &str) -> Result<Millis, InvalidValue> {
     if let Some(days) = text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
-        return Ok(days.saturating_mul(DAY));
+        return Ok(Millis::from_days(days));
     }
     let duration = wharf_units::parse_duration(text)
         .map_err(|_| InvalidValue(format!("{text:.40?} is no duration such as 15m, 12h or 3d")))?;
-    Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    Ok(duration.into())
 }
 
 impl ImagePolicy {

@@ -2,7 +2,7 @@
 //! feature level 6.)
 
 use super::is_default;
-use crate::ids::{NodeId, TaskId};
+use crate::ids::{Millis, NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BalanceSettings {
-    /// Milliseconds for which a node has to be stable until the leader moves tasks to it or from it; `None`
+    /// Time for which a node has to be stable until the leader moves tasks to it or from it; `None`
     /// if only users rebalance.
     #[serde(skip_serializing_if = "is_default")]
-    pub stable_time: Option<u64>,
+    pub stable_time: Option<Millis>,
     /// True if it is a problem that the tasks of a node would find no place after its loss.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_node_loss: bool,

@@ -2,6 +2,7 @@
 
 use super::{Mode, NetworkMode, PortMode, RolloutState, Service, ServiceSpec, Task};
 use crate::error::InvalidValue;
+use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 
 /// Settings of a service's canaries. (Since feature level 6.)
@@ -11,8 +12,8 @@ pub struct Canary {
     pub share: u32,
     /// True if all tasks of the new version start at once, and not only their share.
     pub blue_green: bool,
-    /// Shortest time for which the canary runs, in milliseconds.
-    pub duration: u64,
+    /// Shortest time for which the canary runs.
+    pub duration: Millis,
     /// Smallest number of requests that it has to answer.
     pub min_requests: u32,
     /// False if only a user promotes it.
@@ -21,7 +22,13 @@ pub struct Canary {
 
 impl Default for Canary {
     fn default() -> Self {
-        Canary { share: 10, blue_green: false, duration: 60_000, min_requests: 50, auto_promote: true }
+        Canary {
+            share: 10,
+            blue_green: false,
+            duration: Millis::from_mins(1),
+            min_requests: 50,
+            auto_promote: true,
+        }
     }
 }
 

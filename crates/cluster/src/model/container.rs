@@ -13,6 +13,7 @@ use super::{
     shared_namespaces::SharedNamespaces,
     standalone_container::Lifecycle,
 };
+use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::Path};
 
@@ -38,8 +39,8 @@ pub struct ContainerSpec {
     pub hostname: Option<String>,
     /// Name of the stop signal; `None` uses the image's, or SIGTERM.
     pub stop_signal: Option<String>,
-    /// Time between the stop signal and SIGKILL, in milliseconds.
-    pub stop_grace_period: u64,
+    /// Time between the stop signal and SIGKILL.
+    pub stop_grace_period: Millis,
     /// True if an init process runs as pid 1, which reaps children and forwards signals.
     pub init: bool,
     /// True if the root file system is read-only.
@@ -448,21 +449,21 @@ pub enum NetworkMode {
     None,
 }
 
-/// Health check of a container. Times are in milliseconds.
+/// Health check of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
     /// Command of the check.
     pub test: HealthTest,
     /// Time between checks.
-    pub interval: u64,
+    pub interval: Millis,
     /// Timeout of one check.
-    pub timeout: u64,
+    pub timeout: Millis,
     /// Consecutive failures that make the container unhealthy.
     pub retries: u32,
     /// Time after the start in which failures do not count.
-    pub start_period: u64,
+    pub start_period: Millis,
     /// Time between checks within `start_period`.
-    pub start_interval: u64,
+    pub start_interval: Millis,
 }
 
 /// Command of a health check.

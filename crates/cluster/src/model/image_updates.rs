@@ -5,23 +5,23 @@
 //! [`crate::image_updates`] decides when a candidate is installed.
 
 use super::is_default;
-use crate::ids::Timestamp;
+use crate::ids::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Default time between two checks in milliseconds.
-const DEFAULT_INTERVAL: u64 = 3_600_000;
+/// Default time between two checks.
+const DEFAULT_INTERVAL: Millis = Millis::from_hours(1);
 
-/// Which new images a service gets, and when. Times are in milliseconds.
+/// Which new images a service gets, and when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImagePolicy {
     /// [`ImagePolicy::DIGEST`], or a [range of versions](crate::versions::VersionRange).
     pub follow: String,
     /// Time between two checks.
-    pub interval: u64,
+    pub interval: Millis,
     /// Time for which the cluster must have known an image.
-    pub min_age: u64,
+    pub min_age: Millis,
     /// Expression of cron with the minutes in which an update may begin; empty for all.
     pub window: String,
     /// Time zone of the window; empty for UTC.
@@ -43,7 +43,7 @@ impl Default for ImagePolicy {
         ImagePolicy {
             follow: ImagePolicy::DIGEST.to_owned(),
             interval: DEFAULT_INTERVAL,
-            min_age: 0,
+            min_age: Millis::ZERO,
             window: String::new(),
             time_zone: String::new(),
             report_only: false,

@@ -5,7 +5,7 @@
 //! loses a message. A *silence* suppresses the messages about some problems for a time.
 
 use super::{Blob, ServiceName, StackPattern, is_default};
-use crate::ids::Timestamp;
+use crate::ids::{Millis, Timestamp};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, sync::Arc};
@@ -39,15 +39,15 @@ pub struct TargetSpec {
     pub is_critical_only: bool,
     /// True if it also gets a message for each deployment.
     pub reports_deployments: bool,
-    /// If not 0, it gets no messages: its URL is called at this interval, in milliseconds.
-    pub interval: u64,
+    /// If not 0, it gets no messages: its URL is called at this interval.
+    pub interval: Millis,
 }
 
 impl TargetSpec {
     /// Returns whether the target is a dead man's switch: it gets a call at each `interval`, and no messages.
     #[must_use]
     pub fn is_heartbeat(&self) -> bool {
-        self.interval != 0
+        !self.interval.is_zero()
     }
 }
 

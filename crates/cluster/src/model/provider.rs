@@ -2,6 +2,7 @@
 
 use super::{Account, Grant};
 use crate::error::InvalidValue;
+use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +15,8 @@ pub const JOB_OWNER_CLAIMS: [&str; 4] =
     ["repository_id", "repository_owner_id", "project_id", "namespace_id"];
 /// Issuer of the tokens of all jobs on github.com.
 pub const GITHUB_ISSUER: &str = "https://token.actions.githubusercontent.com";
-/// Shortest duration of a login in milliseconds. Certificates count whole seconds.
-const MIN_LIFETIME: u64 = 2000;
+/// Shortest duration of a login. Certificates count whole seconds.
+const MIN_LIFETIME: Millis = Millis::from_secs(2);
 
 /// Issuer of identity tokens that the cluster trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +35,8 @@ pub struct Provider {
     /// Certificates of the authorities that the issuer's server may use, PEM; empty for the CAs of the
     /// machine.
     pub ca_pem: String,
-    /// Duration of a login in milliseconds.
-    pub lifetime: u64,
+    /// Duration of a login.
+    pub lifetime: Millis,
     /// True if only jobs of a CI system log in, with the tokens that it gives them.
     pub is_for_jobs: bool,
     /// Roles by claims. A token that matches no rule is refused.
@@ -70,7 +71,10 @@ impl Provider {
             return Err(InvalidValue("the client id must not be empty".to_owned()));
         }
         if self.lifetime < MIN_LIFETIME {
-            return Err(InvalidValue(format!("a login must last at least {} seconds", MIN_LIFETIME / 1000)));
+            return Err(InvalidValue(format!(
+                "a login must last at least {} seconds",
+                MIN_LIFETIME.to_duration().as_secs()
+            )));
         }
         self.rules.iter().try_for_each(|rule| rule.check(self.is_for_jobs))
     }

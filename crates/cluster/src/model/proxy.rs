@@ -5,7 +5,7 @@
 //! the state of the DNS records that the leader maintains for the routes. "Authority" means a CA.
 
 use super::{Blob, is_default};
-use crate::ids::Timestamp;
+use crate::ids::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -201,8 +201,8 @@ pub struct DnsProvider {
     pub url: String,
     /// Encrypted credentials.
     pub credentials: Option<Blob>,
-    /// Time until all name servers have a new record, in milliseconds.
-    pub delay: u64,
+    /// Time until all name servers have a new record.
+    pub delay: Millis,
 }
 
 /// API of a [`DnsProvider`].

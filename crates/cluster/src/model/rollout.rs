@@ -3,26 +3,26 @@
 
 use super::is_default;
 use crate::{
-    ids::{NodeId, TaskId, Timestamp},
+    ids::{Millis, NodeId, TaskId, Timestamp},
     planted_bugs::{self, Bug},
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Default of [`UpdateConfig::monitor`].
-const DEFAULT_MONITOR: u64 = 5_000;
+const DEFAULT_MONITOR: Millis = Millis::from_secs(5);
 
-/// Settings for replacing tasks. Times are in milliseconds.
+/// Settings for replacing tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateConfig {
     /// Number of slots that are updated at a time; 0 means all.
     pub parallelism: u32,
     /// Time between batches.
-    pub delay: u64,
+    pub delay: Millis,
     /// Reaction if too many new tasks fail.
     pub failure_action: FailureAction,
     /// Time after the start of a new task in which its failure counts against the update.
-    pub monitor: u64,
+    pub monitor: Millis,
     /// Tolerated share of failed tasks, in millionths.
     pub max_failure_ppm: u32,
     /// Order of stopping the old task and starting the new one.
@@ -35,7 +35,7 @@ pub struct UpdateConfig {
 
 impl UpdateConfig {
     /// Sets the time that a user has chosen for `monitor`.
-    pub fn choose_monitor(&mut self, monitor: u64) {
+    pub fn choose_monitor(&mut self, monitor: Millis) {
         self.monitor = monitor;
         self.chose_default_monitor = monitor == DEFAULT_MONITOR;
     }
@@ -49,7 +49,7 @@ impl UpdateConfig {
     /// Returns how long the new tasks of a batch have to run before the next batch starts. The default
     /// monitoring time does not delay it, so that updates are fast unless a user wants them to be careful.
     #[must_use]
-    pub fn batch_time(&self) -> u64 {
+    pub fn batch_time(&self) -> Millis {
         let waits_for_monitor = self.has_chosen_monitor() && !planted_bugs::is_active(Bug::MonitorIgnored);
         if waits_for_monitor { self.delay.max(self.monitor) } else { self.delay }
     }
@@ -59,7 +59,7 @@ impl Default for UpdateConfig {
     fn default() -> Self {
         UpdateConfig {
             parallelism: 1,
-            delay: 0,
+            delay: Millis::ZERO,
             failure_action: FailureAction::Pause,
             monitor: DEFAULT_MONITOR,
             max_failure_ppm: 0,

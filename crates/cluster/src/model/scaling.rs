@@ -1,15 +1,18 @@
 //! Settings and records of services whose number of tasks follows their load.
 
 use super::{Mode, ServiceSpec, is_default};
-use crate::{error::InvalidValue, ids::Timestamp};
+use crate::{
+    error::InvalidValue,
+    ids::{Millis, Timestamp},
+};
 use serde::{Deserialize, Serialize};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 use wharf_units::{format_cpus, format_duration, format_exact_bytes};
 
-/// Default, shortest and longest cooldown in milliseconds.
-const DEFAULT_COOLDOWN: u64 = 300_000;
-const MIN_COOLDOWN: u64 = 1000;
-const MAX_COOLDOWN: u64 = 7 * 24 * 3_600_000;
+/// Default, shortest and longest cooldown.
+const DEFAULT_COOLDOWN: Millis = Millis::from_mins(5);
+const MIN_COOLDOWN: Millis = Millis::from_secs(1);
+const MAX_COOLDOWN: Millis = Millis::from_days(7);
 
 /// Limits and targets for the number of tasks. A target is the load of one task, and 0 means none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,8 +28,8 @@ pub struct ScalePolicy {
     pub memory: u64,
     /// Target in thousandths of a request per second.
     pub milli_requests: u64,
-    /// Milliseconds for which the load must be lower before tasks are removed.
-    pub cooldown: u64,
+    /// Time for which the load must be lower before tasks are removed.
+    pub cooldown: Millis,
     /// True if a user has stopped the service. No load starts it then.
     #[serde(skip_serializing_if = "is_default")]
     pub suspended: bool,
@@ -84,7 +87,7 @@ impl ScalePolicy {
         settings.extend((self.memory > 0).then(|| ("memory", format_exact_bytes(self.memory))));
         let requests = self.milli_requests as f64 / 1000.0;
         settings.extend((self.milli_requests > 0).then(|| ("requests", requests.to_string())));
-        settings.push(("cooldown", format_duration(Duration::from_millis(self.cooldown))));
+        settings.push(("cooldown", format_duration(self.cooldown.to_duration())));
         settings
     }
 }

@@ -1,7 +1,7 @@
 //! Schedules of jobs, and the executions that they cause. Users know an execution as a run of the job.
 
 use super::{Slot, Task, Values, is_default};
-use crate::ids::{TaskId, Timestamp};
+use crate::ids::{Millis, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ pub struct Schedule {
     pub time_zone: String,
     /// Action if the job is due while it still runs.
     pub overlap: Overlap,
-    /// Longest delay with which an execution still starts, in milliseconds; `None` means any.
-    pub start_deadline: Option<u64>,
+    /// Longest delay with which an execution still starts; `None` means any.
+    pub start_deadline: Option<Millis>,
     /// True if no execution starts. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub suspended: bool,

@@ -6,7 +6,7 @@
 
 use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
 use crate::{
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     planted_bugs::{self, Bug},
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Number of characters by which people name a commit.
 const SHORT_ID_LENGTH: usize = 7;
 
-/// Settings of a source. Times are in milliseconds.
+/// Settings of a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourceSpec {
@@ -36,9 +36,9 @@ pub struct SourceSpec {
     /// True if submodules are downloaded.
     pub submodules: bool,
     /// Time between two polls of the repository.
-    pub interval: u64,
+    pub interval: Millis,
     /// Time without progress after which a deployment has failed.
-    pub timeout: u64,
+    pub timeout: Millis,
     /// True if a person has to approve each plan.
     pub needs_approval: bool,
     /// Pattern of the branches that get a stack of their own; empty for none.
@@ -64,8 +64,8 @@ impl Default for SourceSpec {
             env_files: Vec::new(),
             profiles: Vec::new(),
             submodules: true,
-            interval: 60_000,
-            timeout: 600_000,
+            interval: Millis::from_mins(1),
+            timeout: Millis::from_mins(10),
             needs_approval: false,
             previews: String::new(),
             max_previews: 5,
@@ -121,10 +121,10 @@ pub struct Source {
     /// Certificates of the authorities of the repository's server and of the forge. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub ca_pem: String,
-    /// Time in milliseconds for which the data of a preview outlasts its stack; `None` for ever. (Since
+    /// Time for which the data of a preview outlasts its stack; `None` for ever. (Since
     /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
-    pub keep_preview_data: Option<u64>,
+    pub keep_preview_data: Option<Millis>,
     /// Previews whose stacks were removed, by name. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub former_previews: BTreeMap<Arc<str>, FormerPreview>,

@@ -6,25 +6,25 @@
 //! protocol.
 
 use super::is_default;
-use crate::ids::{NodeId, Timestamp};
+use crate::ids::{Millis, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 /// Declared settings of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyPolicy {
-    /// Longest time of writes that an automatic failover may lose, in milliseconds.
-    pub max_loss: u64,
+    /// Longest time of writes that an automatic failover may lose.
+    pub max_loss: Millis,
 }
 
 impl StandbyPolicy {
     /// Smallest `max_loss`. Rounds are seconds apart, so a healthy standby could miss a smaller limit.
-    pub const MIN_LOSS: u64 = 15_000;
+    pub const MIN_LOSS: Millis = Millis::from_secs(15);
 }
 
 impl Default for StandbyPolicy {
     fn default() -> Self {
-        StandbyPolicy { max_loss: 60_000 }
+        StandbyPolicy { max_loss: Millis::from_mins(1) }
     }
 }
 
@@ -84,9 +84,9 @@ pub struct StandbyDelay {
     pub recorded: Timestamp,
     /// Time of the copy's data, if the leader knows it.
     pub copied: Option<Timestamp>,
-    /// Milliseconds of writes that a failover would lose, if the writer is lost and that is more than
+    /// Time span of the writes that a failover would lose, if the writer is lost and that is more than
     /// `max_loss`.
-    pub loss: Option<u64>,
+    pub loss: Option<Millis>,
     /// Cause, for users.
     pub reason: String,
 }
@@ -102,8 +102,8 @@ pub struct Failover {
     pub to: String,
     /// Time of the data with which the new writer has started.
     pub copied: Timestamp,
-    /// Milliseconds from then to the last sign of life of the previous writer.
-    pub loss: u64,
+    /// Time from then to the last sign of life of the previous writer.
+    pub loss: Millis,
     /// Name of the snapshot in which the previous writer keeps its data when it returns.
     pub snapshot: String,
 }
@@ -113,7 +113,7 @@ impl Failover {
     /// it can have written for that long after its last sign of life.
     #[must_use]
     pub fn count_lost_seconds(&self) -> u64 {
-        self.loss.div_ceil(1000) + 1
+        self.loss.0.div_ceil(1000) + 1
     }
 }
 
@@ -166,7 +166,7 @@ pub enum StandbyStep {
     /// Gives up a handover or a takeover.
     Resume,
     /// Makes the standby the writer. The fields are those of [`Failover`], and have no meaning in a handover.
-    Promote { copied: Timestamp, loss: u64 },
+    Promote { copied: Timestamp, loss: Millis },
 }
 
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.

@@ -1,6 +1,7 @@
 //! Template of a service's tasks: their container, resources, restart policy and placement rules.
 
 use super::{container::ContainerSpec, placement::Placement};
+use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 
 /// Settings of a service's tasks. A change creates new tasks.
@@ -57,22 +58,27 @@ pub struct Reservation {
     pub memory: u64,
 }
 
-/// Restart policy of each [`super::Slot`] of a service. Times are in milliseconds.
+/// Restart policy of each [`super::Slot`] of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     /// Condition for a restart.
     pub condition: RestartCondition,
     /// Time between the end of a task and the start of the next one.
-    pub delay: u64,
+    pub delay: Millis,
     /// Largest number of restarts of a slot within `window`; `None` means unlimited.
     pub max_attempts: Option<u32>,
     /// Time over which restarts are counted; 0 counts all of them.
-    pub window: u64,
+    pub window: Millis,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        RestartPolicy { condition: RestartCondition::Any, delay: 5_000, max_attempts: None, window: 0 }
+        RestartPolicy {
+            condition: RestartCondition::Any,
+            delay: Millis::from_secs(5),
+            max_attempts: None,
+            window: Millis::ZERO,
+        }
     }
 }
 

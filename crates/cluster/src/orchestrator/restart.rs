@@ -194,8 +194,8 @@ pub(super) fn next_start_time(
                 && task.created >= since
                 && ended_by_itself(task)
                 && !task.status.node_trouble;
-            let is_in_window =
-                policy.window == 0 || ended.status.since.millis_since(task.status.since) < policy.window;
+            let is_in_window = policy.window.is_zero()
+                || ended.status.since.duration_since(task.status.since) < policy.window.to_duration();
             counts && is_in_window
         });
         // The first of these tasks was no restart.
@@ -203,7 +203,7 @@ pub(super) fn next_start_time(
             return None;
         }
     }
-    let delay = backoff::find_restart_delay(slot, ended, Duration::from_millis(policy.delay));
+    let delay = backoff::find_restart_delay(slot, ended, policy.delay.to_duration());
     Some(ended.status.since.plus(delay))
 }
 

@@ -13,6 +13,7 @@ use crate::{
     planted_bugs::{self, Bug},
     timetable::Timetable,
 };
+use std::time::Duration;
 
 /// Times of a schedule that have come and are not handled yet.
 #[derive(Clone, Copy)]
@@ -50,7 +51,11 @@ fn find_due_times<'a>(context: &Context<'a>, changes: &mut ReconciliationBuilder
     let last = timetable.find_last(service.handled_until, context.now)?;
     // Tests activate this bug to prove that the simulation detects it.
     if planted_bugs::is_active(Bug::LateRunsDropped) {
-        return (context.now.millis_since(last) < 1_000).then_some(Due { schedule, first: last, last });
+        return (context.now.duration_since(last) < Duration::from_secs(1)).then_some(Due {
+            schedule,
+            first: last,
+            last,
+        });
     }
     Some(Due { schedule, first: timetable.find_next(service.handled_until)?, last })
 }
@@ -94,7 +99,9 @@ fn start(context: &Context<'_>, due: Due<'_>, changes: &mut ReconciliationBuilde
 }
 
 fn is_too_late(context: &Context<'_>, due: Due<'_>) -> bool {
-    due.schedule.start_deadline.is_some_and(|deadline| context.now.millis_since(due.last) > deadline)
+    due.schedule
+        .start_deadline
+        .is_some_and(|deadline| context.now.duration_since(due.last) > deadline.to_duration())
 }
 
 fn skip(context: &Context<'_>, due: Timestamp, reason: &str, changes: &mut ReconciliationBuilder) {

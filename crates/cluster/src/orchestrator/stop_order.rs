@@ -5,7 +5,7 @@
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     level::Level,
     model::{CsiAttachment, CsiRole, DesiredState, Task, TaskState},
 };
@@ -120,9 +120,11 @@ fn find_delay<'a>(
         if task.desired <= DesiredState::Running {
             return Some(StopDelay { until: None });
         }
-        let grace =
-            context.state.template_of(task).map_or(0, |template| template.container.stop_grace_period);
-        let until = task.stopping.plus_millis(grace).plus(END_REPORT_DELAY);
+        let grace = context
+            .state
+            .template_of(task)
+            .map_or(Millis::ZERO, |template| template.container.stop_grace_period);
+        let until = task.stopping.plus(grace).plus(END_REPORT_DELAY);
         latest = latest.max(Some(until).filter(|until| *until > context.now));
     }
     latest.map(|until| StopDelay { until: Some(until) })

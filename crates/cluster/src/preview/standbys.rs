@@ -4,7 +4,7 @@
 use super::simulation::execute;
 use crate::{
     command::Command,
-    ids::NodeId,
+    ids::{Millis, NodeId},
     model::{Service, StandbyPhase, StandbyStep},
     state::{Rejection, State},
 };
@@ -23,7 +23,7 @@ pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> boo
         if phase == StandbyPhase::Steady {
             take_step(copy, &id, StandbyStep::TakeOver)?;
         }
-        take_step(copy, &id, StandbyStep::Promote { copied: now, loss: 0 })?;
+        take_step(copy, &id, StandbyStep::Promote { copied: now, loss: Millis::ZERO })?;
     }
     Ok(())
 }

@@ -64,8 +64,8 @@ impl Rebalancer {
         now: Timestamp,
     ) -> Option<Command> {
         let stable_millis = state.balance_settings().stable_time?;
-        let stable_time = Duration::from_millis(stable_millis);
-        let interval = Duration::from_millis(stable_millis / DECISIONS_PER_STABLE_TIME)
+        let stable_time = stable_millis.to_duration();
+        let interval = Duration::from_millis(stable_millis.0 / DECISIONS_PER_STABLE_TIME)
             .clamp(MIN_INTERVAL, MAX_INTERVAL);
         self.next_decision = now.plus(interval);
         self.observe(state, reports, now);

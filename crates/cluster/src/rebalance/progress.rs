@@ -83,10 +83,9 @@ fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Optio
     let monitor = service.active_update_config().monitor;
     let has_crashed =
         matches!(successor.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
-    let has_worked = successor
-        .status
-        .running
-        .is_some_and(|running| !has_crashed || successor.status.since.millis_since(running) > monitor);
+    let has_worked = successor.status.running.is_some_and(|running| {
+        !has_crashed || successor.status.since.duration_since(running) > monitor.to_duration()
+    });
     let progress = if is_moving(state, successor, now) {
         MoveProgress::Moving
     } else if has_worked {

@@ -60,7 +60,7 @@ fn judge_availability(state: &State, service: &Service, since: Timestamp, now: T
     let works = |task: &Task| match task.status.state {
         TaskState::Complete => spec.template.restart.condition != RestartCondition::Any,
         TaskState::Running if task.is_wanted() => {
-            let proof_time = Duration::from_millis(spec.update.monitor).min(MAX_PROOF_TIME);
+            let proof_time = spec.update.monitor.to_duration().min(MAX_PROOF_TIME);
             task.status.running.is_some_and(|running| running.plus(proof_time) <= now)
         }
         _ => false,

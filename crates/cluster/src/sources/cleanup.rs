@@ -6,14 +6,14 @@ use crate::{
     access::Action,
     command::{Command, SourceChange},
     handlers::derive_events,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     model::{FormerPreview, Source},
     state::{Cleanup, State, find_cleanup},
 };
 use std::sync::Arc;
 
-/// Time in milliseconds for which a new source keeps the data of a former preview.
-pub const DEFAULT_KEEP_TIME: u64 = 7 * 24 * 3_600_000;
+/// Time for which a new source keeps the data of a former preview.
+pub const DEFAULT_KEEP_TIME: Millis = Millis::from_days(7);
 
 /// Returns the changes that are due for the former previews of a source. Data stays while its author could
 /// not delete it, or a service uses it.

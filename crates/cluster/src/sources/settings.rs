@@ -3,6 +3,7 @@
 use super::{Remote, previews::MAX_NAME_WITH_PREVIEWS};
 use crate::{
     error::InvalidValue,
+    ids::Millis,
     model::{RUN_STACK, SourceSpec},
     versions::VersionRange,
 };
@@ -17,8 +18,8 @@ const MAX_REFERENCE_LENGTH: usize = 4096;
 const MAX_ENTRIES: usize = 32;
 /// Largest limit for the number of previews.
 const MAX_PREVIEWS: u32 = 100;
-/// Shortest and longest interval or timeout, in milliseconds.
-const TIMES: std::ops::RangeInclusive<u64> = 1000..=24 * 3600 * 1000;
+/// Shortest and longest interval or timeout.
+const TIMES: std::ops::RangeInclusive<Millis> = Millis::from_secs(1)..=Millis::from_days(1);
 
 /// Returns whether a text can be the name of a reference. `git` would read other texts as options or
 /// patterns.

@@ -56,7 +56,7 @@ pub fn judge_trial(
     };
     let limit = TimeLimit {
         start: deployment.since.max(trial.since).max(leading_since),
-        timeout: Duration::from_millis(source.spec.timeout),
+        timeout: source.spec.timeout.to_duration(),
         now,
     };
     if trial.phase == TrialPhase::Applied {
@@ -218,7 +218,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
     let works = |task: &Task| match task.status.state {
         TaskState::Complete => may_end && current.is_equivalent_version(task.template_version),
         TaskState::Running if !spec.mode.is_job() && task.is_wanted() && current.contains(task) => {
-            task.status.running.is_some_and(|running| running.plus_millis(spec.update.monitor) <= now)
+            task.status.running.is_some_and(|running| running.plus(spec.update.monitor) <= now)
         }
         _ => false,
     };
@@ -279,7 +279,7 @@ pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now:
     }
     // Restarts are no progress, or a crash loop would never time out.
     let first_start = if task.restarts == 0 { task.status.running } else { None };
-    let watched = first_start.map(|running| running.plus_millis(spec.update.monitor.max(spec.update.delay)));
+    let watched = first_start.map(|running| running.plus(spec.update.monitor.max(spec.update.delay)));
     let completed =
         (task.status.state == TaskState::Complete && spec.mode.is_job()).then_some(task.status.since);
     watched.max(completed).max(node.map(|node| node.since)).unwrap_or_default()

@@ -17,7 +17,7 @@ use super::{Report, Unit, grouping::regroup};
 use crate::{
     command::Command,
     handlers::derive_events,
-    ids::{NodeId, TaskId, Timestamp},
+    ids::{Millis, NodeId, TaskId, Timestamp},
     model::{
         DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase, StandbyStep,
         Volume,
@@ -134,16 +134,16 @@ impl Planner {
         Some(subtract(*time, report.copy_age?))
     }
 
-    /// Returns the time of the copy, and the milliseconds from then to the last sign of life of the writer.
+    /// Returns the time of the copy, and the time from then to the last sign of life of the writer.
     /// The writer may have reached only the standby, or only a leader.
-    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<(Timestamp, u64)> {
+    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<(Timestamp, Millis)> {
         let copied = self.find_copy_time(order)?;
         let (time, report) = self.find_latest(order, order.standby)?;
         let at_standby = report.silence.map(|silence| subtract(*time, silence));
         let down = state.node(order.writer).filter(|node| node.status.state == NodeState::Down);
         let before_term = down.map_or(self.started, |node| node.status.since.min(self.started));
         let at_leader = self.find_latest(order, Some(order.writer)).map_or(before_term, |(time, _)| *time);
-        Some((copied, at_leader.max(at_standby.unwrap_or_default()).millis_since(copied)))
+        Some((copied, at_leader.max(at_standby.unwrap_or_default()).duration_since(copied).into()))
     }
 
     fn choose_step(
@@ -178,7 +178,7 @@ impl Planner {
                 if unit.check_switch(state).is_err() {
                     Some(StandbyStep::Resume)
                 } else if report.is_some_and(|report| report.is_sealed) {
-                    Some(StandbyStep::Promote { copied: now, loss: 0 })
+                    Some(StandbyStep::Promote { copied: now, loss: Millis::ZERO })
                 } else {
                     (is_lost || has_failed || waited > HANDOVER_TIME).then_some(StandbyStep::Resume)
                 }
@@ -215,7 +215,7 @@ impl Planner {
         let standby = state.node(order.standby?)?;
         let copied = self.find_copy_time(order);
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
-        if age <= Duration::from_millis(unit.find_max_loss()).min(MAX_AGE) {
+        if age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
             // A new leader knows nothing yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
         }
@@ -248,7 +248,7 @@ impl Planner {
 }
 
 /// Records that a failover would lose too much, unless that is known.
-fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: u64, now: Timestamp) -> Option<StandbyStep> {
+fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: Millis, now: Timestamp) -> Option<StandbyStep> {
     let is_known = unit.record.delay.as_ref().is_some_and(|stored| stored.loss.is_some());
     let reason = "its writer was lost".to_owned();
     let delay = StandbyDelay { recorded: now, copied: Some(copied), loss: Some(loss), reason };

@@ -34,7 +34,7 @@ pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Tim
     }
     match preview {
         FormerPreview::Expired(time) => (time.plus(ANNOUNCEMENT_TIME) <= now).then_some(Cleanup::Forget),
-        FormerPreview::Kept(time) => (time.plus_millis(source.keep_preview_data?) <= now).then(|| {
+        FormerPreview::Kept(time) => (time.plus(source.keep_preview_data?) <= now).then(|| {
             let volumes = list_volumes(state, source).filter(|(owner, _)| ***owner == *stack);
             Cleanup::Expire(volumes.map(|(_, name)| name.clone()).collect())
         }),

@@ -13,6 +13,7 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     docker_socket::CLUSTER_SOCKET,
     handlers::check_command,
+    ids::Millis,
     model::{
         Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, RestartCondition, ServiceSpec,
         Source, SourceSpec, StackSpec, StandbyPolicy, VolumeSpec,
@@ -30,7 +31,7 @@ const VOLUME: &str = "shop-preview-f-x_data";
 const DAY: u64 = 24 * 3_600_000;
 
 /// Returns a cluster with an admin's source, which has seen the branch of [`PREVIEW`].
-fn start(keep_preview_data: Option<u64>) -> World {
+fn start(keep_preview_data: Option<Millis>) -> World {
     let mut world = World::at_newest_level(1);
     let spec = SourceSpec { previews: "*".to_owned(), max_previews: 20, ..SourceSpec::default() };
     let source = Box::new(Source { name: "shop".into(), spec, keep_preview_data, ..Source::default() });
@@ -310,7 +311,9 @@ fn the_data_of_a_preview_stays_until_a_user_with_its_role_agrees() {
     change_source(&mut world, |source| source.author = Delegate::default());
     look(&mut world, "shop", &["f/x"]);
     assert!(world.state.stack(PREVIEW).is_none() && has_data_after(&mut world, 100));
-    change_source(&mut world, |source| (source.author, source.keep_preview_data) = (stranger, Some(DAY)));
+    change_source(&mut world, |source| {
+        (source.author, source.keep_preview_data) = (stranger, Some(Millis(DAY)));
+    });
     assert!(has_data_after(&mut world, 2));
     change_source(&mut world, |source| source.author = Delegate::default());
     assert!(!has_data_after(&mut world, 0));
@@ -318,7 +321,7 @@ fn the_data_of_a_preview_stays_until_a_user_with_its_role_agrees() {
 
 #[test]
 fn a_stack_that_takes_the_name_of_a_former_preview_keeps_the_data() {
-    let mut world = start(Some(DAY));
+    let mut world = start(Some(Millis(DAY)));
     deploy_with_volume(&mut world);
     look(&mut world, "shop", &[]);
     world.run_for(60_000);

@@ -13,7 +13,7 @@ use wharf_cluster::{
     command::Command,
     dependency::find_unmet,
     event::Event,
-    ids::NodeId,
+    ids::{Millis, NodeId},
     image_updates::{Stage, assess, create_update, keep_followed_images, list_volumes_to_back_up},
     model::{
         BackupPolicy, Canary, Condition, FailureAction, ImagePolicy, Mode, NodeState, RestartCondition,
@@ -183,7 +183,7 @@ fn overlapping_changes_undo_neither_a_separate_change_nor_converted_data() {
 #[test]
 fn a_canary_during_an_unfinished_update_returns_as_far_as_its_dependency() {
     let create_stack = |api: &str, web| vec![("api", replicated(api, 1)), ("web", web)];
-    let monitored = modify(after("api", "web:2"), |spec| spec.update.monitor = 10 * MINUTE);
+    let monitored = modify(after("api", "web:2"), |spec| spec.update.monitor = Millis(10 * MINUTE));
     let mut world = World::at_newest_level(2);
     apply(&mut world, create_stack("api:1", after("api", "web:1")));
     apply(&mut world, create_stack("api:2", monitored));
@@ -319,7 +319,7 @@ fn an_unchanged_service_starts_during_a_canary_and_after_a_failed_migration() {
 /// Returns a stack whose services have one image. Only the servers follow it. The migration comes first.
 fn create_followers(form: usize) -> Vec<(&'static str, ServiceSpec)> {
     let follow = |spec| ServiceSpec { image_policy: Some(Box::default()), ..spec };
-    let careful = ImagePolicy { min_age: 24 * 60 * MINUTE, ..ImagePolicy::default() };
+    let careful = ImagePolicy { min_age: Millis(24 * 60 * MINUTE), ..ImagePolicy::default() };
     vec![
         ("migrate", list_migrations("app:1@a")[form].clone()),
         ("other", ServiceSpec { image_policy: Some(Box::new(careful)), ..replicated("app:1@a", 1) }),
@@ -370,7 +370,7 @@ fn a_new_image_returns_everywhere_if_its_migration_or_any_service_fails() {
     {
         let mut world = World::at_newest_level(1);
         let mut services = create_followers(form);
-        services[3].1.update.monitor = 10 * MINUTE;
+        services[3].1.update.monitor = Millis(10 * MINUTE);
         world.apply("shop", services).unwrap();
         run_migrations(&mut world, TaskState::Complete);
         update_image(&mut world, "app:1@b");
@@ -435,7 +435,7 @@ fn an_update_does_not_complete_while_nobody_observes_its_task() {
     for (number, disturb) in disturbances.into_iter().enumerate() {
         let mut world = World::at_newest_level(2);
         apply(&mut world, vec![("web", replicated("web:1", 1))]);
-        let web = modify(replicated("web:2", 1), |spec| spec.update.monitor = 5_000);
+        let web = modify(replicated("web:2", 1), |spec| spec.update.monitor = Millis(5_000));
         world.apply("shop", vec![("web", web)]).unwrap();
         world.run_for(3_000);
         let node = world.running("shop/web")[0].node.unwrap();

@@ -7,7 +7,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::{Command, NewTask},
-    ids::TaskId,
+    ids::{Millis, TaskId},
     model::{DesiredState, Slot},
     orchestrator::{ReconcileQueue, Scope, reconcile},
     state::State,
@@ -65,7 +65,10 @@ fn a_replayed_log_results_in_the_same_state() {
     world
         .apply(
             "shop",
-            vec![("web", modify(replicated("failing:1", 4), |spec| spec.template.restart.delay = 1_000))],
+            vec![(
+                "web",
+                modify(replicated("failing:1", 4), |spec| spec.template.restart.delay = Millis(1_000)),
+            )],
         )
         .unwrap();
     world.run_for(10_000);

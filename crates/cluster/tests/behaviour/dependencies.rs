@@ -7,6 +7,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::{Command, TaskReport},
+    ids::Millis,
     level::Level,
     model::{Condition, Dependency, Exit, RestartCondition, ServiceSpec, TaskState},
 };
@@ -63,7 +64,7 @@ fn services_start_and_are_updated_in_order() {
 fn an_update_waits_for_the_updates_of_dependencies() {
     let mut world = World::at_newest_level(2);
     let stack = |image: &str| {
-        let delayed = modify(replicated(&format!("db:{image}"), 2), |spec| spec.update.delay = 5_000);
+        let delayed = modify(replicated(&format!("db:{image}"), 2), |spec| spec.update.delay = Millis(5_000));
         let web = add_dependency(replicated(&format!("web:{image}"), 1), "db", Condition::Healthy);
         vec![("db", delayed), ("web", web)]
     };

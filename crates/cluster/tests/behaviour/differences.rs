@@ -1,6 +1,7 @@
 //! Differences between two specs, as text for users.
 
 use wharf_cluster::{
+    ids::Millis,
     model::{
         FileKind, FileUse, HealthCheck, HealthTest, Mode, Mount, MountKind, NetworkUse, Order, Port,
         PortMode, ServiceSpec,
@@ -28,7 +29,7 @@ fn describe_change(change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
         gid: 0,
         mode: 0o444,
     }];
-    from.template.container.stop_grace_period = 10_000;
+    from.template.container.stop_grace_period = Millis(10_000);
     let mut to = from.clone();
     change(&mut to);
     diff_specs("shop", &from, &to).iter().map(ToString::to_string).collect()
@@ -43,11 +44,11 @@ fn changes_are_formatted_as_in_compose_files() {
     };
     let check = HealthCheck {
         test: HealthTest::Exec(vec!["true".to_owned(), "x".to_owned()]),
-        interval: 30_000,
-        timeout: 0,
+        interval: Millis(30_000),
+        timeout: Millis(0),
         retries: 0,
-        start_period: 0,
-        start_interval: 0,
+        start_period: Millis(0),
+        start_interval: Millis(0),
     };
     type Change<'a> = Box<dyn FnOnce(&mut ServiceSpec) + 'a>;
     let cases: Vec<(Change<'_>, &[&str])> = vec![
@@ -58,7 +59,10 @@ fn changes_are_formatted_as_in_compose_files() {
             Box::new(|to| to.template.container.files[0].version = "two".to_owned()),
             &["secret password: new content"],
         ),
-        (Box::new(|to| to.template.container.stop_grace_period = 0), &["stop_grace_period: 10s -> 0s"]),
+        (
+            Box::new(|to| to.template.container.stop_grace_period = Millis(0)),
+            &["stop_grace_period: 10s -> 0s"],
+        ),
         (
             Box::new(|to| to.template.container.image = "web:2@sha256:ab".to_owned()),
             &["image: web:1 -> web:2"],
@@ -116,7 +120,7 @@ fn long_values_are_shortened_to_the_difference() {
 #[test]
 fn quantities_are_formatted_as_in_compose_files() {
     type Set = fn(&mut ServiceSpec, u64);
-    let time: Set = |spec, millis| spec.template.container.stop_grace_period = millis;
+    let time: Set = |spec, millis| spec.template.container.stop_grace_period = Millis(millis);
     let size: Set = |spec, bytes| spec.template.resources.limits.memory = bytes;
     let cpus: Set = |spec, nano_cpus| spec.template.resources.limits.nano_cpus = nano_cpus;
     let ratio: Set = |spec, millionths| spec.update.max_failure_ppm = u32::try_from(millionths).unwrap();

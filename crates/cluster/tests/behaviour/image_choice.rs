@@ -179,7 +179,7 @@ fn watchtowers_cooldown_and_its_labels_in_an_image_count() {
         [("48h", Some(48)), ("3d", Some(72)), ("1w", Some(168)), ("0", Some(0)), ("soon", None)]
     {
         let policy = find_policy(&world.state, &with_cooldown(time)).unwrap();
-        assert_eq!((!policy.report_only).then_some(policy.min_age / HOUR), hours, "{time}");
+        assert_eq!((!policy.report_only).then_some(policy.min_age.0 / HOUR), hours, "{time}");
     }
 
     world.apply("shop", vec![("web", with_cooldown("0"))]).unwrap();

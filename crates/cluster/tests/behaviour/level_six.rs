@@ -7,6 +7,7 @@ use crate::world::{
 use wharf_cluster::{
     access::{Rights, SocketUpdate, record_author},
     command::Command,
+    ids::Millis,
     level::Level,
     model::{
         Availability, DnsApi, DnsProvider, ExternalAccount, ProxyRecord, ProxySettings, RestartCondition,
@@ -73,8 +74,12 @@ fn new_settings_of_acme_need_the_sixth_level() {
     });
     assert_eq!(level, Level::SIXTH);
     let level = find_level(|settings| {
-        settings.acme.dns =
-            Some(DnsProvider { api: DnsApi::Rfc2136, url: String::new(), credentials: None, delay: 0 });
+        settings.acme.dns = Some(DnsProvider {
+            api: DnsApi::Rfc2136,
+            url: String::new(),
+            credentials: None,
+            delay: Millis(0),
+        });
     });
     assert_eq!(level, Level::SIXTH);
 }

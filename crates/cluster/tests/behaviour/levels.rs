@@ -3,7 +3,7 @@
 
 use wharf_cluster::{
     command::{Command, TaskReport},
-    ids::{NodeId, TaskId, Timestamp},
+    ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
         BlockIo, ContainerSpec, DeviceRequest, Devices, Dns, Exit, HealthCheck, HealthTest, Isolation,
@@ -79,7 +79,7 @@ fn reports_can_be_lowered_to_an_older_level() {
 #[test]
 fn only_a_chosen_default_needs_the_fifth_level_and_can_be_left_out_below_it() {
     let mut service = ServiceSpec::default();
-    service.update.choose_monitor(15_000);
+    service.update.choose_monitor(Millis(15_000));
     assert_eq!(service.level(), Level::FIRST);
     service.update.choose_monitor(UpdateConfig::default().monitor);
     assert_eq!(service.level(), Level::FIFTH);
@@ -126,11 +126,11 @@ fn an_apparmor_profile_needs_the_seventh_level_and_its_absence_does_not() {
 fn later_features_need_the_third_level() {
     let check = HealthCheck {
         test: HealthTest::Image,
-        interval: 0,
-        timeout: 0,
+        interval: Millis(0),
+        timeout: Millis(0),
         retries: 0,
-        start_period: 0,
-        start_interval: 0,
+        start_period: Millis(0),
+        start_interval: Millis(0),
     };
     let all = [
         create_container(|c| c.isolation = Isolation { privileged: true, ..Isolation::default() }),

@@ -9,6 +9,7 @@ use crate::world::{
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
+    ids::Millis,
     model::{
         EndpointMode, FailureAction, INGRESS_NETWORK, NetworkDriver, NetworkSpec, NetworkUse,
         NodeDescription, Order, Port, PortMode, PortRange, Preference, RolloutState, Run, ServiceName,
@@ -485,7 +486,7 @@ fn a_rollback_does_not_take_a_port_of_another_service() {
     let web = |spec: ServiceSpec| {
         modify(spec, |spec| {
             spec.update = update.clone();
-            spec.template.restart.delay = 5_000;
+            spec.template.restart.delay = Millis(5_000);
         })
     };
     world.apply("shop", vec![("web", web(with_ingress_port(replicated("web:1", 1), Some(80))))]).unwrap();

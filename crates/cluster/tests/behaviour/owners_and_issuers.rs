@@ -2,6 +2,7 @@
 
 use wharf_cluster::{
     access::{Rights, find_owner, label_with_stack},
+    ids::Millis,
     model::Provider,
 };
 
@@ -38,7 +39,7 @@ fn an_issuer_needs_https_unless_it_is_a_loopback_address() {
     ] {
         let issuer = issuer.to_owned();
         let client_id = "wharf".to_owned();
-        let provider = Provider { issuer, client_id, lifetime: 3_600_000, ..Provider::default() };
+        let provider = Provider { issuer, client_id, lifetime: Millis(3_600_000), ..Provider::default() };
         assert_eq!(provider.check().is_ok(), is_accepted, "{}", provider.issuer);
     }
 }

@@ -7,6 +7,7 @@ use crate::world::{
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
+    ids::Millis,
     model::{
         FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, ServiceName, ServiceSpec, StackSpec,
         UpdateConfig, VolumeSpec,
@@ -75,7 +76,7 @@ fn previews_match_the_result_of_applying_a_stack() {
         spec.template.container.image = "web:2".to_owned();
         spec.template.container.environment.insert("A".to_owned(), "1".to_owned());
     });
-    let agent = modify(agent, |spec| spec.update = UpdateConfig { delay: 5, ..spec.update.clone() });
+    let agent = modify(agent, |spec| spec.update = UpdateConfig { delay: Millis(5), ..spec.update.clone() });
     let second =
         preview_and_apply(&mut world, &[("web", &web), ("agent", &agent), ("new", &replicated("new:1", 2))]);
     assert_eq!(second.version, 1);
@@ -148,7 +149,7 @@ fn a_large_rollout_is_previewed_in_few_batches() {
     let web = |image| {
         modify(replicated(image, 400), |spec| {
             let config = update_config(1, Order::StopFirst, FailureAction::Pause);
-            spec.update = UpdateConfig { delay: 1_000, ..config };
+            spec.update = UpdateConfig { delay: Millis(1_000), ..config };
         })
     };
     world.apply("shop", vec![("web", web("web:1"))]).unwrap();

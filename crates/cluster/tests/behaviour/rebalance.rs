@@ -11,7 +11,7 @@ use std::{
 };
 use wharf_cluster::{
     command::Command,
-    ids::{NodeId, to_millis},
+    ids::{Millis, NodeId, to_millis},
     model::{
         Affinity, Availability, BalanceSettings, DeviceNode, Distance, FailureAction, Order, Port,
         Preference, RebalanceGoal, RebalanceMove, RestartCondition, ServiceSpec, StopReason, Strategy,
@@ -88,7 +88,8 @@ fn web(replicas: u32, order: Order) -> ServiceSpec {
 #[test]
 fn two_of_six_tasks_move_to_a_returned_node_by_the_update_settings() {
     for (order, fewest_running) in [(Order::StartFirst, 6), (Order::StopFirst, 5)] {
-        let mut world = start(3, 2, vec![("web", modify(web(6, order), |spec| spec.update.delay = 20_000))]);
+        let mut world =
+            start(3, 2, vec![("web", modify(web(6, order), |spec| spec.update.delay = Millis(20_000)))]);
         let planned = plan(&world, &measure(&world, &[]));
         let moves = list_moves(&world);
         let began = world.now;
@@ -393,7 +394,7 @@ const MINUTE: u64 = 60_000;
 fn turn_on(world: &mut World) -> Rebalancer {
     let (id, ca_cert, ca_key) = Default::default();
     world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: BTreeMap::new() }).unwrap();
-    let settings = BalanceSettings { stable_time: Some(5 * MINUTE), checks_node_loss: false };
+    let settings = BalanceSettings { stable_time: Some(Millis(5 * MINUTE)), checks_node_loss: false };
     world.request(Command::SetBalance { settings }).unwrap();
     world.recreate_replica();
     Rebalancer::default()

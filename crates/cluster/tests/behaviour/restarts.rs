@@ -7,7 +7,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::Command,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     level::Level,
     model::{DesiredState, RestartCondition, RestartPolicy, TaskState},
     orchestrator::{Scope, find_unreplaced_tasks},
@@ -35,12 +35,12 @@ fn the_policy_limits_restarts() {
         (any(1_000, Some(7)), "job:1", 8),
         (any(1_000, Some(7)), "failing:1", 8),
         // All 8 tasks fail within the window of an hour. No more follow when the window has passed.
-        (RestartPolicy { window: 3_600_000, ..any(10_000, Some(7)) }, "failing:1", 8),
+        (RestartPolicy { window: Millis(3_600_000), ..any(10_000, Some(7)) }, "failing:1", 8),
         // Seven tasks start, one every ten minutes, and the next one is already prepared.
         (any(600_000, None), "failing:1", 8),
         // The maximum of two restarts in 20 s is never reached, because the backoff grows from 15 s. Restarts
         // never stop.
-        (RestartPolicy { window: 20_000, ..any(15_000, Some(2)) }, "failing:1", 17),
+        (RestartPolicy { window: Millis(20_000), ..any(15_000, Some(2)) }, "failing:1", 17),
     ];
     for (policy, image, tasks) in cases {
         let mut world = start_service(policy.clone(), image);
@@ -49,7 +49,7 @@ fn the_policy_limits_restarts() {
         world.run_for(3_600_000);
         assert_eq!(world.tasks("shop/web").len(), tasks, "{policy:?} {image}");
         // The last two services of the list keep restarting. The others have no more tasks a day later.
-        if tasks < 10 && policy.delay < 100_000 {
+        if tasks < 10 && policy.delay < Millis(100_000) {
             world.run_for(24 * 3_600_000);
             assert_eq!(world.tasks("shop/web").len(), tasks, "{policy:?} {image}, a day later");
         }

@@ -10,6 +10,7 @@ use crate::world::{
 use std::collections::BTreeSet;
 use wharf_cluster::{
     command::Command,
+    ids::Millis,
     model::{
         Availability, FailureAction, Mode, Order, RestartCondition, RolloutState, ServiceSpec, StackSpec,
         UpdateConfig,
@@ -22,7 +23,7 @@ fn create_web_service(image: &str, replicas: u32, update: &UpdateConfig) -> Serv
     modify(replicated(image, replicas), |spec| {
         spec.update = update.clone();
         spec.rollback = UpdateConfig { failure_action: FailureAction::Pause, ..update.clone() };
-        spec.template.restart.delay = 1_000;
+        spec.template.restart.delay = Millis(1_000);
     })
 }
 
@@ -105,7 +106,8 @@ fn a_task_with_a_volume_stops_before_its_successor_starts() {
 #[test]
 fn batches_are_separated_by_the_delay() {
     let mut world = World::with_nodes(2);
-    let config = UpdateConfig { delay: 10_000, ..update_config(2, Order::StopFirst, FailureAction::Pause) };
+    let config =
+        UpdateConfig { delay: Millis(10_000), ..update_config(2, Order::StopFirst, FailureAction::Pause) };
     apply(&mut world, create_web_service("web:1", 6, &config));
     world.run_until_idle();
     let start = world.now;
@@ -127,9 +129,10 @@ fn batches_wait_for_a_monitoring_time_that_a_user_has_chosen() {
         [(None, 0, 0), (Some(15_000), 0, 15_000), (Some(5_000), 0, 5_000), (Some(1_000), 4_000, 4_000)];
     for (monitor, delay, expected) in cases {
         let mut world = World::with_nodes(2);
-        let mut config = UpdateConfig { delay, ..update_config(1, Order::StopFirst, FailureAction::Pause) };
+        let mut config =
+            UpdateConfig { delay: Millis(delay), ..update_config(1, Order::StopFirst, FailureAction::Pause) };
         if let Some(monitor) = monitor {
-            config.choose_monitor(monitor);
+            config.choose_monitor(Millis(monitor));
         }
         apply(&mut world, create_web_service("web:1", 3, &config));
         world.run_until_idle();
@@ -147,7 +150,7 @@ fn batches_wait_for_a_monitoring_time_that_a_user_has_chosen() {
 fn a_version_that_fails_late_replaces_one_batch_only() {
     let mut world = World::with_nodes(2);
     let mut config = update_config(1, Order::StopFirst, FailureAction::Pause);
-    config.choose_monitor(15_000);
+    config.choose_monitor(Millis(15_000));
     apply(&mut world, create_web_service("web:1", 4, &config));
     world.run_until_idle();
     apply(&mut world, create_web_service("web:2", 4, &config));
@@ -188,7 +191,7 @@ fn undo_never_restores_the_version_of_an_update_that_was_rolled_back_automatical
 
     // If the earlier version fails, too, its rollback is paused.
     let always =
-        |image| modify(create_web_service(image, 2, &config), |spec| spec.template.restart.delay = 0);
+        |image| modify(create_web_service(image, 2, &config), |spec| spec.template.restart.delay = Millis(0));
     let mut world = World::at_newest_level(2);
     apply(&mut world, always("web:1"));
     world.run_until_idle();
@@ -283,7 +286,7 @@ fn tolerated_failures_do_not_stop_an_update() {
 fn a_failure_after_the_monitoring_period_is_ignored() {
     let mut world = World::with_nodes(2);
     let config =
-        UpdateConfig { delay: 20_000, ..update_config(1, Order::StopFirst, FailureAction::Rollback) };
+        UpdateConfig { delay: Millis(20_000), ..update_config(1, Order::StopFirst, FailureAction::Rollback) };
     apply(&mut world, create_web_service("web:1", 2, &config));
     world.run_until_idle();
     apply(&mut world, create_web_service("web:2", 2, &config));

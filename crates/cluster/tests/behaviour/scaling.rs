@@ -7,6 +7,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::Command,
+    ids::Millis,
     model::{
         AccessValue, Condition, Dependency, FailureAction, Mode, Order, Quota, ScalePolicy, ScalingObstacle,
         ServiceSpec,
@@ -18,7 +19,8 @@ const WEB: &str = "shop/web";
 const CPU: u64 = 1_000_000_000;
 
 fn scaled(image: &str, min: u32, max: u32) -> ServiceSpec {
-    let policy = ScalePolicy { min, max, milli_requests: 10_000, cooldown: 60_000, ..ScalePolicy::default() };
+    let policy =
+        ScalePolicy { min, max, milli_requests: 10_000, cooldown: Millis(60_000), ..ScalePolicy::default() };
     ServiceSpec { scale: Some(Box::new(policy)), ..replicated(image, 1) }
 }
 

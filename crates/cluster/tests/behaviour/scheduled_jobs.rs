@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     event::Event,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     level::Level,
     model::{
         ExecutionState, Mode, Overlap, RestartCondition, Schedule, ServiceName, ServiceSpec, StackSpec,
@@ -101,7 +101,7 @@ fn a_job_that_is_still_running_is_skipped_awaited_or_replaced() {
 fn of_missed_times_only_the_last_one_runs_and_only_within_the_deadline() {
     for (deadline, expected) in [(None, vec![Skipped, Complete]), (Some(10_000), vec![Skipped])] {
         let mut spec = every_minute("job:1", Overlap::Skip);
-        spec.schedule.as_mut().unwrap().start_deadline = deadline;
+        spec.schedule.as_mut().unwrap().start_deadline = deadline.map(Millis);
         let mut world = start_with(spec);
         // A year without a leader ends 40 s after a due time.
         world.now = world.now.plus_millis(365 * 24 * 60 * MINUTE);

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use wharf_cluster::{
     backup::{choose_copy_mode, list_services_to_keep_awake},
     command::Command,
+    ids::Millis,
     model::{
         Activity::{self, Asleep, Running, Stopped, Waking},
         Affinity, Author, Availability, Condition, CopyMode, Dependency, Distance, ExecutionState,
@@ -27,7 +28,7 @@ const IDLE: u64 = 25;
 type Services = Vec<(&'static str, ServiceSpec)>;
 
 fn sleeper(image: &str) -> ServiceSpec {
-    let policy = ScalePolicy { min: 0, cooldown: 5_000, ..ScalePolicy::default() };
+    let policy = ScalePolicy { min: 0, cooldown: Millis(5_000), ..ScalePolicy::default() };
     ServiceSpec { scale: Some(Box::new(policy)), ..replicated(image, 1) }
 }
 
@@ -453,7 +454,7 @@ fn a_service_stays_awake_if_a_run_begins_after_the_decision_to_sleep() {
 
 #[test]
 fn a_new_or_crashed_service_stays_awake_until_it_is_monitored() {
-    let web = modify(sleeper("web:1"), |spec| spec.update.monitor = (IDLE + 10) * 1000);
+    let web = modify(sleeper("web:1"), |spec| spec.update.monitor = Millis::from_secs(IDLE + 10));
     let mut rig = Rig::new(1, vec![("web", web)]);
     assert_eq!(rig.activity(WEB), Running);
     for crashes in [false, true] {

@@ -13,7 +13,7 @@ use wharf_cluster::{
     access::Rights,
     command::{Command, DeploymentStep, Preparation, SourceChange},
     handlers::check_command,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     model::{
         Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec,
         FileUse, Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
@@ -102,7 +102,7 @@ fn deploy(world: &mut World, commit: char, services: &[(&str, ServiceSpec)]) -> 
 fn watch(image: &str, replicas: u32) -> ServiceSpec {
     modify(replicated(image, replicas), |spec| {
         spec.update = update_config(1, Order::StopFirst, FailureAction::Pause);
-        spec.template.restart.delay = 1000;
+        spec.template.restart.delay = Millis(1000);
     })
 }
 
@@ -522,7 +522,7 @@ fn only_addresses_of_servers_are_accepted() {
         SourceSpec { directory: "a/../..".to_owned(), ..valid.clone() },
         SourceSpec { files: vec!["/etc/compose.yaml".to_owned()], ..valid.clone() },
         SourceSpec { branch: "--upload-pack=x".to_owned(), ..valid.clone() },
-        SourceSpec { interval: 999, ..valid.clone() },
+        SourceSpec { interval: Millis(999), ..valid.clone() },
         SourceSpec { max_previews: 101, ..valid.clone() },
     ] {
         assert!(check_source("shop", &invalid).is_err(), "{invalid:?}");

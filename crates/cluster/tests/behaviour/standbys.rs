@@ -8,7 +8,7 @@ use crate::world::{
 use std::{collections::BTreeSet, time::Duration};
 use wharf_cluster::{
     command::Command,
-    ids::NodeId,
+    ids::{Millis, NodeId},
     model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{Leftover, Planner, Report, is_home, judge_leftover},
@@ -121,7 +121,10 @@ fn an_old_copy_takes_over_only_on_request() {
     let age = Duration::from_secs(90);
     (0..2).for_each(|_| lead(&mut world, age));
     let record = read_record(&world);
-    assert_eq!((record.order.phase, record.delay.unwrap().loss), (StandbyPhase::Steady, Some(90_000)));
+    assert_eq!(
+        (record.order.phase, record.delay.unwrap().loss),
+        (StandbyPhase::Steady, Some(Millis(90_000)))
+    );
     assert_eq!(list_wanted_nodes(&world), [None]);
 
     let node = find_third_node(&world, [writer, standby]);

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use wharf_cluster::{
     command::Command,
-    ids::{NodeId, ServiceId, Timestamp},
+    ids::{Millis, NodeId, ServiceId, Timestamp},
     model::{
         Availability, Condition, Dependency, DesiredState, RestartCondition, ServiceName, ServiceSpec, Slot,
         StackSpec, TaskState,
@@ -24,7 +24,7 @@ const EXTRA_STOP_TIME: u64 = 5_000;
 /// Returns the spec with dependencies and a grace period of 10 s.
 fn add_dependencies(spec: ServiceSpec, others: &[(&str, Condition)]) -> ServiceSpec {
     modify(spec, |spec| {
-        spec.template.container.stop_grace_period = 10_000;
+        spec.template.container.stop_grace_period = Millis(10_000);
         spec.depends_on.extend(others.iter().map(|(name, condition)| {
             let dependency = Dependency { condition: *condition, required: true, restart: false };
             ((*name).to_owned(), dependency)

@@ -6,6 +6,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::Command,
+    ids::Millis,
     model::{Availability, DesiredState, NodeState, Overlap, Schedule, ServiceName, ServiceSpec, Task},
 };
 
@@ -110,7 +111,7 @@ fn users_see_why_a_task_was_lost() {
 #[test]
 fn tasks_that_end_by_themselves_have_no_such_reason() {
     let mut world = World::at_newest_level(1);
-    let spec = modify(global("failing:1"), |spec| spec.template.restart.delay = 1_000);
+    let spec = modify(global("failing:1"), |spec| spec.template.restart.delay = Millis(1_000));
     world.apply("shop", vec![("web", spec)]).unwrap();
     world.run_for(5_000);
     let failed = world.tasks("shop/web").into_iter().find(Task::is_final).unwrap();

@@ -12,7 +12,7 @@ use wharf_cluster::{
     backup::{choose_copy_mode, find_due_backups},
     command::Command,
     csi::choose_default_fs_type,
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     model::{
         BackupPolicy, Condition, ContainerSpec, CopyMode, CsiOrigin, CsiScope, CsiSpec, Dependency, FileSpec,
         IpcMode, MountKind, Schedule, StackSpec, Submounts, VolumeSpec,
@@ -55,7 +55,7 @@ fn no_service_waits_for_a_job_with_a_schedule() {
 
 #[test]
 fn a_restored_cluster_repeats_the_last_run_unless_it_is_past_its_deadline() {
-    for (start_deadline, runs) in [(None, 1), (Some(60_000), 0)] {
+    for (start_deadline, runs) in [(None, 1), (Some(Millis(60_000)), 0)] {
         let mut world = World::at_newest_level(1);
         let schedule = Schedule { start_deadline, ..create_schedule("@hourly", "") };
         let hourly = modify(job("job:1", 1, 1), |spec| spec.schedule = Some(schedule));

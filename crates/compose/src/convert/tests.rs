@@ -3,6 +3,7 @@
 
 use super::{cluster, compose, to_stack_spec};
 use std::path::Path;
+use wharf_cluster::ids::Millis;
 
 pub(super) fn load_project(text: &str) -> compose::Project {
     let input = compose::LoadInput {
@@ -110,7 +111,7 @@ fn expected_container() -> cluster::ContainerSpec {
         working_dir: Some("/data".to_owned()),
         hostname: Some("front".to_owned()),
         stop_signal: Some("SIGQUIT".to_owned()),
-        stop_grace_period: 90_000,
+        stop_grace_period: Millis(90_000),
         init: true,
         read_only: true,
         cap_add: words(&["NET_ADMIN"]),
@@ -133,11 +134,11 @@ fn expected_container() -> cluster::ContainerSpec {
         network_mode: cluster::NetworkMode::None,
         healthcheck: Some(cluster::HealthCheck {
             test: cluster::HealthTest::Exec(words(&["/ok"])),
-            interval: 10_000,
-            timeout: 2_000,
+            interval: Millis(10_000),
+            timeout: Millis(2_000),
             retries: 4,
-            start_period: 20_000,
-            start_interval: 1_000,
+            start_period: Millis(20_000),
+            start_interval: Millis(1_000),
         }),
         logging: cluster::LogConfig {
             max_size: 1 << 20,
@@ -165,9 +166,9 @@ fn every_key_is_converted() {
             },
             restart: cluster::RestartPolicy {
                 condition: cluster::RestartCondition::OnFailure,
-                delay: 2_000,
+                delay: Millis(2_000),
                 max_attempts: Some(3),
-                window: 60_000,
+                window: Millis(60_000),
             },
             placement: cluster::Placement {
                 constraints: ["node.labels.disk==ssd", "node.hostname!=a9"]
@@ -183,9 +184,9 @@ fn every_key_is_converted() {
         },
         update: cluster::UpdateConfig {
             parallelism: 2,
-            delay: 3_000,
+            delay: Millis(3_000),
             failure_action: cluster::FailureAction::Rollback,
-            monitor: 7_000,
+            monitor: Millis(7_000),
             max_failure_ppm: 250_000,
             order: cluster::Order::StartFirst,
             chose_default_monitor: false,
@@ -215,7 +216,7 @@ fn defaults_are_those_of_docker() {
     let web = &stack.services["web"];
     let container = cluster::ContainerSpec {
         image: "web:1".to_owned(),
-        stop_grace_period: 10_000,
+        stop_grace_period: Millis(10_000),
         networks: [("shop_default".to_owned(), cluster::NetworkUse::default())].into(),
         ..cluster::ContainerSpec::default()
     };
@@ -326,7 +327,10 @@ services:
     assert_eq!(*options, words(&["exec", "uid=7"]));
     // The image's own check is used with another interval. 0 stands for the image's timeout.
     let check = container.healthcheck.as_ref().unwrap();
-    assert_eq!((&check.test, check.interval, check.timeout), (&cluster::HealthTest::Image, 5_000, 0));
+    assert_eq!(
+        (&check.test, check.interval, check.timeout),
+        (&cluster::HealthTest::Image, Millis(5_000), Millis(0))
+    );
     // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as
     // `privileged` the third.
     assert_eq!(spec.level(), wharf_cluster::level::Level::SEVENTH);

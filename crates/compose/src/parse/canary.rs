@@ -1,5 +1,6 @@
 //! Parses `x-wharf-canary`: how the first tasks of an update are tried.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::Canary;
 
 use super::field::Field;
@@ -16,8 +17,7 @@ pub(super) fn parse_canary(field: &Field<'_>, report: &mut Report) -> Option<Can
     Some(Canary {
         share: find("share").and_then(|field| parse_share(&field, report)).unwrap_or(default.share),
         blue_green: section.parse_flag("blue_green", report),
-        duration: duration
-            .map_or(default.duration, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+        duration: duration.map_or(default.duration, Millis::from),
         min_requests: find("min_requests")
             .and_then(|field| field.parse_count(report))
             .unwrap_or(default.min_requests),

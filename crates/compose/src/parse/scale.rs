@@ -1,5 +1,6 @@
 //! Parses `deploy.x-wharf-scale`: the settings for autoscaling a service.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{Reservation, Resources, ScalePolicy};
 
 use super::field::Field;
@@ -52,7 +53,7 @@ pub(super) fn parse_scale(
         policy.milli_requests = (number * 1000.0).round() as u64;
     }
     if let Some(cooldown) = section.field("cooldown") {
-        policy.cooldown = u64::try_from(cooldown.parse_duration(report)?.as_millis()).unwrap_or(u64::MAX);
+        policy.cooldown = Millis::from(cooldown.parse_duration(report)?);
     }
     match policy.check() {
         Ok(()) => Some(policy),

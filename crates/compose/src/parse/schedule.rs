@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{Overlap, Schedule};
 use wharf_cluster::timetable::{ScheduleError, Timetable};
@@ -55,12 +56,12 @@ fn parse_section(field: &Field<'_>, report: &mut Report) -> Option<Schedule> {
     Some(Schedule { overlap: overlap.unwrap_or_default(), start_deadline, suspended, ..times })
 }
 
-fn parse_deadline(field: &Field<'_>, report: &mut Report) -> Option<u64> {
+fn parse_deadline(field: &Field<'_>, report: &mut Report) -> Option<Millis> {
     let deadline = field.parse_duration(report)?;
     if deadline < MIN_START_DEADLINE {
         field.error_hint(report, "is shorter than 1s", "remove it to let runs start however late they are");
     }
-    Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX))
+    Some(Millis::from(deadline))
 }
 
 fn parse_labels(

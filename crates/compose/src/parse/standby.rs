@@ -1,6 +1,7 @@
 //! Parses `x-wharf-standby`: the settings for keeping a copy of a volume on a second node.
 
 use wharf_cluster::expand::has_placeholder;
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{SIZE_OPTION, StandbyPolicy};
 
 use super::field::Field;
@@ -23,7 +24,7 @@ pub(super) fn parse_standby(
         field.error(report, "is not possible for a volume with a placeholder in its name");
     }
     let Some(limit) = section.field("max_loss") else { return Some(StandbyPolicy::default()) };
-    let max_loss = u64::try_from(limit.parse_duration(report)?.as_millis()).unwrap_or(u64::MAX);
+    let max_loss = Millis::from(limit.parse_duration(report)?);
     if max_loss < StandbyPolicy::MIN_LOSS {
         limit.error_hint(
             report,

@@ -1,7 +1,5 @@
 //! Printed form of the section `deploy`.
 
-use std::time::Duration;
-
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{Affinity, Canary, Constraint, Preference, Reservation, Schedule};
 use wharf_units::format_cpus;
@@ -55,7 +53,7 @@ impl Print for Schedule {
             .with("cron", &self.cron)
             .with_set("time_zone", &self.time_zone)
             .with_set_text("overlap", &self.overlap)
-            .with("start_deadline", &self.start_deadline.map(Duration::from_millis))
+            .with("start_deadline", &self.start_deadline)
             .with_set("suspended", &self.suspended)
             .into()
     }
@@ -118,7 +116,7 @@ impl Print for Canary {
         Mapping::default()
             .with("share", &format!("{}%", self.share))
             .with("blue_green", &self.blue_green)
-            .with("duration", &Duration::from_millis(self.duration))
+            .with("duration", &self.duration)
             .with("min_requests", &self.min_requests)
             .with("auto_promote", &self.auto_promote)
             .into()

@@ -35,7 +35,7 @@ impl Print for Volume {
 
 impl Print for StandbyPolicy {
     fn print(&self) -> Value {
-        Mapping::default().with("max_loss", &std::time::Duration::from_millis(self.max_loss)).into()
+        Mapping::default().with("max_loss", &self.max_loss).into()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Printed form of a service, in the long syntax.
 
-use std::time::Duration;
-
 use wharf_cluster::model::{
     ContainerSpec, Dependency, DeviceNode, HealthTest, Hook, ImagePolicy, NetworkUse, Seccomp, Ulimit,
 };
@@ -67,8 +65,8 @@ impl Print for ImagePolicy {
     fn print(&self) -> Value {
         Mapping::default()
             .with("follow", &self.follow)
-            .with("interval", &Duration::from_millis(self.interval))
-            .with_set("min_age", &Duration::from_millis(self.min_age))
+            .with("interval", &self.interval)
+            .with_set("min_age", &self.min_age)
             .with_set("window", &self.window)
             .with_set("time_zone", &self.time_zone)
             .with_set("report_only", &self.report_only)

@@ -22,7 +22,7 @@ fn a_plugin_can_have_any_options() {
 
 #[test]
 fn a_standby_needs_a_plain_volume_and_a_limit_that_it_can_keep() {
-    let read_limit = |volume: &str| load(volume).map(|volume| volume.standby.unwrap().max_loss);
+    let read_limit = |volume: &str| load(volume).map(|volume| volume.standby.unwrap().max_loss.0);
     assert_eq!(read_limit("{x-wharf-standby: {}}"), Ok(60_000));
     assert_eq!(read_limit("{x-wharf-standby: {max_loss: 15s}}"), Ok(15_000));
     assert!(read_limit("{x-wharf-standby: {max_loss: 14s}}").unwrap_err().contains("at least 15s"));

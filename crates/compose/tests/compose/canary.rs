@@ -1,5 +1,6 @@
 //! The key `x-wharf-canary`.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::Canary;
 
 use crate::common::{Files, load_all};
@@ -15,7 +16,7 @@ fn a_text_is_the_share_and_needs_its_sign() {
     assert_eq!(load("5%"), Ok(Canary { share: 5, ..Canary::default() }));
     assert_eq!(load("{}"), Ok(Canary::default()));
     let expected =
-        Canary { share: 0, blue_green: true, duration: 90_000, min_requests: 7, auto_promote: false };
+        Canary { share: 0, blue_green: true, duration: Millis(90_000), min_requests: 7, auto_promote: false };
     assert_eq!(
         load("{share: 0%, blue_green: true, duration: 90s, min_requests: 7, auto_promote: false}"),
         Ok(expected)

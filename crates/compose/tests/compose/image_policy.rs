@@ -15,7 +15,7 @@ fn a_text_is_short_for_follow() {
     assert_eq!(load("web", "digest"), Ok(ImagePolicy::default()));
     assert_eq!(load("web:1.10.2", "1.10").unwrap().follow, "1.10");
     let policy = load("web", "{min_age: 3d, interval: 1h30m}").unwrap();
-    assert_eq!((&*policy.follow, policy.min_age, policy.interval), ("digest", 259_200_000, 5_400_000));
+    assert_eq!((&*policy.follow, policy.min_age.0, policy.interval.0), ("digest", 259_200_000, 5_400_000));
 }
 
 #[test]

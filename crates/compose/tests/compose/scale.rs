@@ -1,5 +1,6 @@
 //! The key `deploy.x-wharf-scale`.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::ScalePolicy;
 
 use crate::common::{Files, load_all};
@@ -18,7 +19,7 @@ fn targets_are_amounts_or_shares_of_the_reservation_or_the_limit() {
         nano_cpus: 250_000_000,
         memory: 50 << 20,
         milli_requests: 500,
-        cooldown: 60_000,
+        cooldown: Millis(60_000),
         ..ScalePolicy::default()
     };
     assert_eq!(load("", "{max: 4, cpus: 0.25, memory: 50m, requests: 0.5, cooldown: 1m}"), Ok(expected));

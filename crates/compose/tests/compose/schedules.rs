@@ -1,5 +1,6 @@
 //! Schedules of jobs.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{Overlap, RestartCondition, Schedule};
 use wharf_compose::{Deploy, DeployMode};
 
@@ -32,7 +33,7 @@ fn a_schedule_makes_a_job_that_is_not_restarted() {
     )
     .unwrap();
     let expected = Schedule {
-        start_deadline: Some(3_600_000),
+        start_deadline: Some(Millis(3_600_000)),
         suspended: true,
         ..schedule("30 2 * * *", "Asia/Tokyo", Overlap::Wait)
     };

@@ -14,6 +14,7 @@ mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::LogDriver;
 use wharf_proto::v1::{self, TaskTemplate};
 use wharf_units::parse_bytes;
@@ -39,10 +40,10 @@ pub(crate) use networks::convert_endpoint;
 pub(super) use networks::{is_predefined, requested_networks};
 pub(super) use wharf_cluster::model::{MASKED_PATHS, READONLY_PATHS};
 
-/// Time between the stop signal and SIGKILL in milliseconds, as in Docker.
-const STOP_TIMEOUT: u64 = 10_000;
+/// Time between the stop signal and SIGKILL, as in Docker.
+const STOP_TIMEOUT: Millis = Millis::from_secs(10);
 /// Longest time between the stop signal and SIGKILL. Containers without a limit get it.
-const MAX_STOP_TIMEOUT: u64 = 365 * 24 * 3600 * 1000;
+const MAX_STOP_TIMEOUT: Millis = Millis::from_days(365);
 
 /// Objects of the cluster to which a request refers.
 pub(super) struct References<'a> {
@@ -181,10 +182,10 @@ pub(crate) fn parse_environment(variables: &[String]) -> BTreeMap<String, String
 
 fn convert_stop_timeout(config: &Config) -> u64 {
     match config.stop_timeout.map(u64::try_from) {
-        None => STOP_TIMEOUT,
-        Some(Ok(seconds)) => seconds.saturating_mul(1000).min(MAX_STOP_TIMEOUT),
+        None => STOP_TIMEOUT.0,
+        Some(Ok(seconds)) => seconds.saturating_mul(1000).min(MAX_STOP_TIMEOUT.0),
         // A negative value means that there is no limit.
-        Some(Err(_)) => MAX_STOP_TIMEOUT,
+        Some(Err(_)) => MAX_STOP_TIMEOUT.0,
     }
 }
 

@@ -11,7 +11,7 @@ mod mounts;
 mod schedule;
 
 use wharf_cluster::{
-    ids::NodeId,
+    ids::{Millis, NodeId},
     model::{self, Comparison, Constraint, NodeProperty},
 };
 use wharf_proto::v1::{self, service_spec::Mode as WharfMode};
@@ -33,8 +33,8 @@ use crate::{
 
 pub(super) use mounts::new_volumes;
 
-/// Time between the stop signal and SIGKILL in milliseconds, as in Docker.
-const STOP_TIMEOUT: u64 = 10_000;
+/// Time between the stop signal and SIGKILL, as in Docker.
+const STOP_TIMEOUT: Millis = Millis::from_secs(10);
 /// Smallest amount of memory that services can request, as in Docker.
 const MIN_MEMORY: u64 = 4 << 20;
 /// Kinds of devices that names of generic resources mean.
@@ -54,7 +54,7 @@ pub(super) struct Context<'a> {
 pub(super) fn new_spec() -> v1::ServiceSpec {
     let mut spec = v1::ServiceSpec::from(&model::ServiceSpec::default());
     let container = spec.template.get_or_insert_default().container.get_or_insert_default();
-    container.stop_grace_period = STOP_TIMEOUT;
+    container.stop_grace_period = STOP_TIMEOUT.0;
     // Programs such as sudo gain privileges unless the request forbids it.
     container.isolation = Some(v1::Isolation { no_new_privileges: Some(false), ..v1::Isolation::default() });
     spec
@@ -227,7 +227,7 @@ fn convert_update_config(
         return Err(ApiError::invalid(format!("{field}: MaxFailureRatio must lie between 0 and 1")));
     }
     let monitor = match config.monitor {
-        0 => model::UpdateConfig::default().monitor,
+        0 => model::UpdateConfig::default().monitor.0,
         monitor => to_millis(&format!("{field}.Monitor"), monitor)?,
     };
     Ok(Some(v1::UpdateConfig {
@@ -246,8 +246,8 @@ fn convert_update_config(
 
 fn convert_restart_policy(policy: RestartPolicy) -> Result<v1::RestartPolicy, ApiError> {
     let default = model::RestartPolicy::default();
-    let time = |field: &str, nanos: Option<i64>, default: u64| {
-        nanos.map_or(Ok(default), |nanos| to_millis(&format!("RestartPolicy.{field}"), nanos))
+    let time = |field: &str, nanos: Option<i64>, default: Millis| {
+        nanos.map_or(Ok(default.0), |nanos| to_millis(&format!("RestartPolicy.{field}"), nanos))
     };
     // In Docker's API, 0 means no limit.
     let max_attempts = policy.max_attempts.filter(|attempts| *attempts > 0);

@@ -1,6 +1,8 @@
 //! Nodes, controllers, their disks and their clocks.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
+use std::time::Duration;
+use wharf_cluster::ids::Timestamp;
 use wharf_problems::{
     Disk, Timing, find_clock_problem, find_controller_problems, find_disk_problem, find_node_problem,
     find_timing_problems, list_at_once,
@@ -64,12 +66,16 @@ fn the_title_says_what_troubles_a_controller() {
 
 #[test]
 fn wrong_clocks_and_a_past_outage_are_problems() {
-    let judge = |timing| find_timing_problems(timing, NOW).pop().unwrap_or_default().title;
-    let at = |clocks| Timing { clocks: Some(clocks), ..Timing::default() };
+    let judge = |timing| find_timing_problems(timing, Timestamp(NOW)).pop().unwrap_or_default().title;
+    let at = |clocks| Timing { clocks: Some(Timestamp(clocks)), ..Timing::default() };
     assert_eq!(judge(at(NOW - MINUTE)), "");
     assert_eq!(judge(at(NOW - HOUR)), "The cluster's time is ahead");
     assert_eq!(judge(at(NOW + 48 * HOUR)), "The controllers' clocks have jumped ahead");
-    let after = |outage, term_age| Timing { outage, term_age, clocks: None };
+    let after = |outage, term_age| Timing {
+        outage: Duration::from_millis(outage),
+        term_age: Duration::from_millis(term_age),
+        clocks: None,
+    };
     assert_eq!(judge(after(83_000, 0)), "The cluster had no leader for 83 s");
     assert_eq!([judge(after(5_000, 0)), judge(after(83_000, 5 * MINUTE))], ["", ""]);
     assert_eq!(find_clock_problem("a1", 30_000), None);

@@ -14,7 +14,7 @@ fn observe(past: &mut PastProblems, nodes: &[&str], is_complete: bool, now: u64)
     tracker.record((), nodes.iter().map(describe).collect());
     let mut list = tracker.compile(Timestamp(now));
     list.is_complete = is_complete;
-    past.observe(&list, now);
+    past.observe(&list, Timestamp(now));
 }
 
 #[test]

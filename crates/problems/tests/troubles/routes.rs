@@ -1,6 +1,7 @@
 //! Routes, judged by the answers that their visitors get.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
+use wharf_cluster::ids::Timestamp;
 use wharf_problems::{
     Traffic, describe_lost_proxies, find_node_problem, find_route_errors, find_route_problem, list_at_once,
 };
@@ -13,7 +14,7 @@ fn judge(counts: RouteRequests, outcomes: &RouteOutcomes, replaced: u64, is_list
         urls: vec!["https://shop.test".to_owned()],
         ..Route::default()
     };
-    find_route_errors(&route, Traffic { counts: &counts, outcomes, replaced, is_listed }, NOW)
+    find_route_errors(&route, Traffic { counts: &counts, outcomes, replaced, is_listed }, Timestamp(NOW))
         .unwrap_or_default()
 }
 

@@ -1,6 +1,7 @@
 //! Services and jobs.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
+use wharf_cluster::ids::Timestamp;
 use wharf_problems::{
     NodeAbsence, StrandedVolume, explain_stranded_volume, find_ended_server, find_next_deadline,
     find_service_problem, list_at_once,
@@ -54,7 +55,7 @@ fn a_slow_crash_loop_ends_only_when_a_task_has_outlived_its_predecessor() {
                 create_task("failed", 2, age, lifetime),
                 create_task("running", restarts, age, 0),
             ];
-            find_service_problem(&create_service(), &tasks, NOW)
+            find_service_problem(&create_service(), &tasks, Timestamp(NOW))
         };
         let problem = judge(3, lifetime + 1000).unwrap();
         assert_eq!(list_commands(&problem)[0], "wharf logs --tail 50 t2");
@@ -72,7 +73,7 @@ fn the_earlier_runs_of_a_job_are_no_restarts() {
             create_task(state, 2, 7 * MINUTE, 1000),
             create_task("running", 3, 1000, 0),
         ];
-        assert_eq!(find_service_problem(&job, &tasks, NOW), None, "{state}");
+        assert_eq!(find_service_problem(&job, &tasks, Timestamp(NOW)), None, "{state}");
     }
 }
 
@@ -85,11 +86,14 @@ fn a_run_is_overdue_when_it_has_blocked_later_runs_and_takes_unusually_long() {
         ("@every 100h", HOUR, 106 * HOUR),
     ] {
         let mut job = create_job(cron, &[("complete", 2 * HOUR, usual), ("running", 0, 0)]);
-        assert_eq!(find_next_deadline(&job, &[], NOW), Some(NOW + limit + 1), "{cron}");
-        assert_eq!(find_service_problem(&job, &[], NOW + limit), None);
-        assert_eq!(find_service_problem(&job, &[], NOW + limit + 1).unwrap().id, "job-overdue:shop/web");
+        assert_eq!(find_next_deadline(&job, &[], Timestamp(NOW)), Some(Timestamp(NOW + limit + 1)), "{cron}");
+        assert_eq!(find_service_problem(&job, &[], Timestamp(NOW + limit)), None);
+        assert_eq!(
+            find_service_problem(&job, &[], Timestamp(NOW + limit + 1)).unwrap().id,
+            "job-overdue:shop/web"
+        );
         job.spec.get_or_insert_default().schedule.get_or_insert_default().overlap = "replace".to_owned();
-        assert_eq!(find_service_problem(&job, &[], NOW + limit + 1), None);
+        assert_eq!(find_service_problem(&job, &[], Timestamp(NOW + limit + 1)), None);
     }
 }
 
@@ -114,7 +118,7 @@ fn a_lack_of_memory_names_the_limit() {
     let template = service.spec.get_or_insert_default().template.get_or_insert_default();
     template.resources.get_or_insert_default().limits.get_or_insert_default().memory = 64 << 20;
     let task = Task { oom_killed: true, ..create_task("failed", 0, 0, 0) };
-    let problem = find_service_problem(&service, &[task], NOW).unwrap();
+    let problem = find_service_problem(&service, &[task], Timestamp(NOW)).unwrap();
     assert!(problem.reason.contains("memory limit is 64"), "{problem:?}");
     assert!(problem.remedies.last().unwrap().text.starts_with("Raise"), "{problem:?}");
 }
@@ -124,7 +128,7 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
     for (absence, last_backup, command, reason) in [
         (
             NodeAbsence::Lost,
-            Some(NOW - 3 * HOUR),
+            Some(Timestamp(NOW - 3 * HOUR)),
             "wharf volume restore data --backup latest --node a2",
             "3 h old.",
         ),
@@ -134,7 +138,7 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
         let mut problem = Problem::default();
         let volume =
             StrandedVolume { name: "data", node: "a1", absence, last_backup, other_node: Some("a2") };
-        explain_stranded_volume(&mut problem, volume, NOW);
+        explain_stranded_volume(&mut problem, volume, Timestamp(NOW));
         assert!(
             list_commands(&problem).ends_with(&[command]) && problem.reason.ends_with(reason),
             "{problem:?}"
@@ -150,13 +154,16 @@ fn an_interrupted_run_is_a_problem_until_a_run_has_its_values() {
         run.number = number;
         run.values.insert("N".to_owned(), number.to_string());
     }
-    assert_eq!(find_service_problem(&job, &[], NOW), None, "its own program has failed");
+    assert_eq!(find_service_problem(&job, &[], Timestamp(NOW)), None, "its own program has failed");
     job.runs[0].interrupted = true;
-    assert_eq!(find_service_problem(&job, &[], NOW).unwrap().title, "Run 1 of shop/web was interrupted");
-    let deadline = find_next_deadline(&job, &[], NOW).unwrap();
-    assert_eq!((deadline, find_service_problem(&job, &[], deadline)), (NOW + 23 * HOUR + 1, None));
+    assert_eq!(
+        find_service_problem(&job, &[], Timestamp(NOW)).unwrap().title,
+        "Run 1 of shop/web was interrupted"
+    );
+    let deadline = find_next_deadline(&job, &[], Timestamp(NOW)).unwrap();
+    assert_eq!((deadline, find_service_problem(&job, &[], deadline)), (Timestamp(NOW + 23 * HOUR + 1), None));
     job.runs[1].values = job.runs[0].values.clone();
-    assert_eq!(find_service_problem(&job, &[], NOW), None);
+    assert_eq!(find_service_problem(&job, &[], Timestamp(NOW)), None);
 }
 
 #[test]
@@ -166,7 +173,7 @@ fn a_task_that_has_failed_on_a_lost_node_does_not_count_against_its_successor() 
         Task { desired: "running".to_owned(), ..create_task("failed", 2, 5 * MINUTE, 1000) },
         create_task("running", 0, 4 * MINUTE, 0),
     ];
-    assert_eq!(find_service_problem(&create_service(), &tasks, NOW), None);
+    assert_eq!(find_service_problem(&create_service(), &tasks, Timestamp(NOW)), None);
 }
 
 #[test]
@@ -179,7 +186,7 @@ fn a_rollback_is_critical_only_while_tasks_are_missing() {
     });
     for (desired, finished, severity) in [(0, 0, "warning"), (1, 1, "warning"), (1, 0, "critical")] {
         let service = Service { rollout: rollout.clone(), desired, finished, ..create_service() };
-        assert_eq!(find_service_problem(&service, &[], NOW).unwrap().severity, severity);
+        assert_eq!(find_service_problem(&service, &[], Timestamp(NOW)).unwrap().severity, severity);
     }
 }
 
@@ -190,7 +197,7 @@ fn services_that_return_together_have_one_problem_until_their_user_answers() {
         find_service_problem(
             &Service { name: name.to_owned(), rollout, running: 1, ..create_service() },
             &[],
-            NOW,
+            Timestamp(NOW),
         )
     };
     let failed = judge("shop/web", Rollout { failed_task: "t7".to_owned(), ..Rollout::default() });
@@ -206,7 +213,7 @@ fn services_that_return_together_have_one_problem_until_their_user_answers() {
 fn a_job_whose_runs_replace_each_other_is_a_problem_until_one_completes() {
     let judge = |states: &[&str]| {
         let runs = Vec::from_iter(states.iter().map(|state| (*state, 0, 0)));
-        find_service_problem(&create_job("@every 20s", &runs), &[], NOW).unwrap_or_default().title
+        find_service_problem(&create_job("@every 20s", &runs), &[], Timestamp(NOW)).unwrap_or_default().title
     };
     assert_eq!(judge(&["complete", "replaced", "replaced", "running"]), "");
     assert_eq!(judge(&["replaced", "replaced", "replaced", "running"]), "No run of shop/web completes");
@@ -215,7 +222,7 @@ fn a_job_whose_runs_replace_each_other_is_a_problem_until_one_completes() {
 
 #[test]
 fn a_failed_run_offers_a_restart_only_if_that_is_possible_and_hides_no_later_run() {
-    let judge = |job: &Service| find_service_problem(job, &[], NOW).unwrap_or_default();
+    let judge = |job: &Service| find_service_problem(job, &[], Timestamp(NOW)).unwrap_or_default();
     let mut job = create_job("@every 20s", &[("failed", HOUR, 0)]);
     assert_eq!(list_commands(&judge(&job)), ["wharf restart shop/web"]);
     job.spec.get_or_insert_default().mode = Some(Mode::ReplicatedJob(Default::default()));
@@ -229,9 +236,9 @@ fn a_failed_run_offers_a_restart_only_if_that_is_possible_and_hides_no_later_run
 fn the_wait_of_a_run_for_a_dependency_is_no_part_of_its_duration() {
     let mut job = create_job("@every 20s", &[("running", HOUR, 0)]);
     job.runs[0].task = "t0".to_owned();
-    assert_eq!(find_service_problem(&job, &[create_task("running", 0, 1000, 0)], NOW), None);
+    assert_eq!(find_service_problem(&job, &[create_task("running", 0, 1000, 0)], Timestamp(NOW)), None);
     job.waiting = "waiting for db to be healthy".to_owned();
-    assert_eq!(find_service_problem(&job, &[], NOW).unwrap().kind, "service-waiting");
+    assert_eq!(find_service_problem(&job, &[], Timestamp(NOW)).unwrap().kind, "service-waiting");
 }
 
 #[test]
@@ -246,6 +253,7 @@ fn only_a_server_that_has_run_for_a_while_is_told_to_restart_always() {
 #[test]
 fn a_stopped_update_offers_logs_also_without_a_task() {
     let rollout = Some(Rollout { state: "paused".to_owned(), ..Rollout::default() });
-    let problem = find_service_problem(&Service { rollout, ..create_service() }, &[], NOW).unwrap();
+    let problem =
+        find_service_problem(&Service { rollout, ..create_service() }, &[], Timestamp(NOW)).unwrap();
     assert_eq!(list_commands(&problem)[1], "wharf logs --all --tail 50 shop/web");
 }

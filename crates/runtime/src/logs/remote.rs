@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use wharf_cluster::ids::Millis;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,16 +26,16 @@ pub struct FluentdOptions {
     pub address: String,
     /// Start the container even if the server cannot be reached yet.
     pub in_background: bool,
-    /// Delay before the first retry, in milliseconds. Later delays are longer.
-    pub retry_wait: u64,
+    /// Delay before the first retry. Later delays are longer.
+    pub retry_wait: Millis,
     /// Largest number of retries.
     pub max_retries: u32,
     /// Send times with nanoseconds instead of seconds.
     pub sub_second: bool,
     /// Wait for the server's acknowledgement of each line.
     pub acknowledged: bool,
-    /// Timeout for a connection or a line, in milliseconds.
-    pub timeout: u64,
+    /// Timeout for a connection or a line.
+    pub timeout: Millis,
 }
 
 impl Default for FluentdOptions {
@@ -42,11 +43,11 @@ impl Default for FluentdOptions {
         Self {
             address: "tcp://127.0.0.1:24224".into(),
             in_background: false,
-            retry_wait: 1000,
+            retry_wait: Millis::from_secs(1),
             max_retries: u32::MAX,
             sub_second: false,
             acknowledged: false,
-            timeout: 10_000,
+            timeout: Millis::from_secs(10),
         }
     }
 }
@@ -76,8 +77,8 @@ pub struct GelfOptions {
     pub level: u32,
     /// Largest number of attempts to reconnect by TCP.
     pub max_reconnects: u32,
-    /// Delay between these attempts, in milliseconds.
-    pub reconnect_delay: u64,
+    /// Delay between these attempts.
+    pub reconnect_delay: Millis,
 }
 
 impl Default for GelfOptions {
@@ -87,7 +88,7 @@ impl Default for GelfOptions {
             compression: GelfCompression::default(),
             level: 1,
             max_reconnects: 3,
-            reconnect_delay: 1000,
+            reconnect_delay: Millis::from_secs(1),
         }
     }
 }
@@ -108,18 +109,18 @@ pub struct LokiOptions {
     pub tenant: Option<String>,
     /// Labels of the container's log streams.
     pub labels: BTreeMap<String, String>,
-    /// Longest time for which lines are collected before they are sent, in milliseconds.
-    pub batch_wait: u64,
+    /// Longest time for which lines are collected before they are sent.
+    pub batch_wait: Millis,
     /// Approximate largest size of a batch in bytes.
     pub batch_size: u64,
-    /// Timeout of a request in milliseconds.
-    pub timeout: u64,
+    /// Timeout of a request.
+    pub timeout: Millis,
     /// Largest number of retries for a batch; 0 for no limit.
     pub retries: u32,
-    /// Delay before the first retry, in milliseconds.
-    pub min_backoff: u64,
-    /// Longest delay between retries, in milliseconds.
-    pub max_backoff: u64,
+    /// Delay before the first retry.
+    pub min_backoff: Millis,
+    /// Longest delay between retries.
+    pub max_backoff: Millis,
     /// Do not also store the lines on the node.
     pub no_file: bool,
 }
@@ -133,12 +134,12 @@ impl Default for LokiOptions {
             authorization: None,
             tenant: None,
             labels: BTreeMap::new(),
-            batch_wait: 1000,
+            batch_wait: Millis::from_secs(1),
             batch_size: 1 << 20,
-            timeout: 10_000,
+            timeout: Millis::from_secs(10),
             retries: 10,
-            min_backoff: 500,
-            max_backoff: 300_000,
+            min_backoff: Millis(500),
+            max_backoff: Millis::from_secs(300),
             no_file: false,
         }
     }

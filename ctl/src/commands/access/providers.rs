@@ -9,14 +9,15 @@ use crate::{
     output::{Table, print_line, print_value},
 };
 use std::{collections::BTreeMap, time::Duration};
+use wharf_cluster::ids::{Millis, to_millis};
 use wharf_cluster::model::{AccessKind, GITHUB_ISSUER};
 use wharf_identity::oidc::ProviderClient;
 use wharf_proto::v1::{AccessRecord, LoginRule, Provider, access_record::Value};
 
-/// Duration of a person's login in milliseconds: a working day.
-const PERSON_LIFETIME: u64 = 8 * 3600 * 1000;
-/// Duration of a job's login in milliseconds.
-const JOB_LIFETIME: u64 = 3600 * 1000;
+/// Duration of a person's login: a working day.
+const PERSON_LIFETIME: Millis = Millis::from_hours(8);
+/// Duration of a job's login.
+const JOB_LIFETIME: Millis = Millis::from_hours(1);
 
 pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()> {
     match command {
@@ -64,7 +65,7 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
         Provider {
             issuer: GITHUB_ISSUER.to_owned(),
             client_id,
-            lifetime: JOB_LIFETIME,
+            lifetime: JOB_LIFETIME.0,
             for_jobs,
             ..Provider::default()
         }
@@ -75,7 +76,7 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
     } else {
         Provider {
             scopes: vec!["profile".to_owned(), "email".to_owned()],
-            lifetime: PERSON_LIFETIME,
+            lifetime: PERSON_LIFETIME.0,
             ..Provider::default()
         }
     };
@@ -118,9 +119,7 @@ fn apply_settings(current: Provider, settings: ProviderSettings) -> Result<Provi
         client_secret: settings.client_secret.unwrap_or(current.client_secret),
         scopes: settings.scopes.unwrap_or(current.scopes),
         name_claim: settings.name_claim.unwrap_or(current.name_claim),
-        lifetime: settings
-            .lifetime
-            .map_or(current.lifetime, |lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)),
+        lifetime: settings.lifetime.map_or(current.lifetime, to_millis),
         ca_pem,
         ..current
     })

@@ -133,8 +133,8 @@ fn print_details(path: &Path, format: InspectFormat) -> Result<()> {
             "taken",
             format!(
                 "{} ({} ago)",
-                time::format_timestamp(header.taken_at),
-                time::format_age(header.taken_at)
+                time::format_timestamp(header.taken_at.0),
+                time::format_age(header.taken_at.0)
             ),
         ),
         ("index", format!("{} (term {})", header.index, header.term)),

@@ -49,7 +49,7 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
     let description = format!(
         "cluster {} as of {}: {} nodes, {} stacks, {} services, {} tasks",
         header.cluster,
-        time::format_timestamp(header.taken_at),
+        time::format_timestamp(header.taken_at.0),
         header.nodes,
         header.stacks,
         header.services,

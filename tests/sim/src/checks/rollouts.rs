@@ -114,7 +114,7 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
             };
             new.iter().any(|task| task.is_wanted() && !stopped.contains(&task.id) && !awaits_node(task))
                 && !new.iter().any(|task| task.is_final())
-                && first_start.is_none_or(|start| now.millis_since(start) < config.monitor)
+                && first_start.is_none_or(|start| now.millis_since(start) < config.monitor.0)
         });
         let count = monitored.count() + slots.len();
         ensure(count <= config.parallelism as usize, Check::BatchTooEarly, || {

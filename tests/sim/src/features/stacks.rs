@@ -8,6 +8,7 @@ use super::{Climate, release::Release};
 use crate::{rng::Rng, workload::declare_volumes};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
+    ids::Millis,
     model::{
         BackupPolicy, Condition, CopyMode, Dependency, FileKind, ImagePolicy, NetworkSpec, Schedule,
         SourceSpec, StackSpec, VolumeSpec,
@@ -226,8 +227,8 @@ fn draw_image_policy(rng: &mut Rng, climate: Climate) -> ImagePolicy {
     let (window, time_zone) = rng.pick([("", ""), ("", ""), ("*/2 * * * *", "UTC")]);
     ImagePolicy {
         follow: rng.pick([ImagePolicy::DIGEST, "^1"]).to_owned(),
-        interval: climate.stretch(rng.pick([10, 20])) * 1_000,
-        min_age: rng.pick([0, 0, 10_000]),
+        interval: Millis(climate.stretch(rng.pick([10, 20])) * 1_000),
+        min_age: Millis(rng.pick([0, 0, 10_000])),
         window: window.to_owned(),
         time_zone: time_zone.to_owned(),
         report_only: rng.chance(0.1),
@@ -242,7 +243,7 @@ fn draw_source(rng: &mut Rng, climate: Climate) -> SourceSpec {
         tags: tags.to_owned(),
         // A plan that waits for a person is worth a message.
         needs_approval: climate != Climate::Healthy && rng.chance(0.2),
-        timeout: if climate == Climate::Healthy { 600_000 } else { rng.pick([90_000, 120_000]) },
+        timeout: Millis(if climate == Climate::Healthy { 600_000 } else { rng.pick([90_000, 120_000]) }),
         previews: rng.pick(["", PREVIEW_PATTERN, PREVIEW_PATTERN]).to_owned(),
         max_previews: rng.pick([1, 5]),
         ..SourceSpec::default()

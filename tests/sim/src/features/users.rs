@@ -9,7 +9,7 @@ use super::{
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::{Command, SourceChange},
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     image_updates::keep_followed_images,
     model::{Availability, BackupResult, DeploymentState, Service, Source},
     preview::{Fate, plan_drain},
@@ -32,7 +32,7 @@ impl Scenario {
                 let source = Box::new(Source {
                     name: blueprint.project.into(),
                     spec,
-                    keep_preview_data,
+                    keep_preview_data: keep_preview_data.map(Millis),
                     ..Source::default()
                 });
                 self.platform.request(SourceChange::Set { source }.into());

@@ -18,7 +18,7 @@ use std::{
 };
 use wharf_cluster::{
     command::Command,
-    ids::{NodeId, TaskId},
+    ids::{Millis, NodeId, TaskId},
     level::Level,
     model::{
         Availability, BalanceSettings, Mode, Mount, MountKind, Order, RebalanceGoal, RebalanceMove,
@@ -104,7 +104,7 @@ fn create_stack(automation: Automation) -> StackSpec {
         let mut spec = ServiceSpec { mode: Mode::Replicated { replicas }, ..ServiceSpec::default() };
         "web:1".clone_into(&mut spec.template.container.image);
         spec.update.order = order;
-        spec.template.restart.delay = 0;
+        spec.template.restart.delay = Millis(0);
         spec.template.resources.reservations.memory = memory;
         spec
     };
@@ -119,7 +119,7 @@ fn create_stack(automation: Automation) -> StackSpec {
         Box::new(ScalePolicy {
             max: MAX_REPLICAS,
             nano_cpus: TARGET_NANO_CPUS,
-            cooldown: COOLDOWN,
+            cooldown: Millis(COOLDOWN),
             ..ScalePolicy::default()
         })
     });
@@ -358,7 +358,7 @@ pub fn run_automation_scenario(seed: u64, automation: Automation) -> Result<Chan
     scenario.world.set_up();
     scenario.request(Command::ApplyStack { spec: create_stack(automation), expected_version: None });
     let settings = BalanceSettings {
-        stable_time: automation.rebalances.then_some(STABLE_TIME),
+        stable_time: automation.rebalances.then_some(Millis(STABLE_TIME)),
         checks_node_loss: false,
     };
     scenario.request(Command::SetBalance { settings });

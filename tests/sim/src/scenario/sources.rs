@@ -17,7 +17,7 @@ use std::{
 };
 use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     level::Level,
     model::{Commit, Deployment, DeploymentState, Mode, ServiceName, ServiceSpec, Source, StackSpec},
     sources::{Listing, judge_trial, plan_poll},
@@ -76,7 +76,7 @@ fn read_service(commit: &str) -> ServiceSpec {
     let mut web = ServiceSpec { mode: Mode::Replicated { replicas: 3 }, ..ServiceSpec::default() };
     let (image, monitor) = if works(commit) { ("web", 0) } else { ("job", 30_000) };
     web.template.container.image = format!("{image}:{}", Commit::shorten(commit));
-    web.update.monitor = monitor;
+    web.update.monitor = Millis(monitor);
     web.update.parallelism = 2;
     web
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use wharf_cluster::{
     command::{Command, Envelope},
     event::Event,
-    ids::{NodeId, Timestamp},
+    ids::{Millis, NodeId, Timestamp},
     level::Level,
     model::{Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec},
     standby::{Member, Observations, Planner, Report, grants_lease},
@@ -171,8 +171,10 @@ impl Run {
                 ..Node::default()
             });
         }
-        let spec =
-            VolumeSpec { standby: Some(StandbyPolicy { max_loss: MAX_LOSS }), ..VolumeSpec::default() };
+        let spec = VolumeSpec {
+            standby: Some(StandbyPolicy { max_loss: Millis(MAX_LOSS) }),
+            ..VolumeSpec::default()
+        };
         run.execute(Command::CreateVolume { name: VOLUME.to_owned(), spec, node: Some(run.nodes[0].id) })?;
         run.advance(20_000)?;
         run.check_settled()?;
@@ -214,9 +216,9 @@ impl Run {
         // The report about the copy needs time, and the standby's clock drifts.
         let slack = MAX_DELAY + 2 * TICK + (self.now - copy) / 25;
         let real_loss = writer.last_grant.saturating_sub(copy);
-        let is_true = real_loss <= failover.loss + slack && failover.copied.0 <= copy + slack;
+        let is_true = real_loss <= failover.loss.0 + slack && failover.copied.0 <= copy + slack;
         let describe = || format!("{failover:?} has the data of {copy}, and loses {real_loss}");
-        require(is_true && failover.loss <= MAX_LOSS, Check::DataLost, describe)
+        require(is_true && failover.loss.0 <= MAX_LOSS, Check::DataLost, describe)
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {

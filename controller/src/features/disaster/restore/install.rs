@@ -79,7 +79,7 @@ pub(super) fn install(
     tracing::warn!(
         cluster = authority.cluster(),
         controller = %id,
-        taken = %humantime::format_rfc3339_seconds(clock::to_system_time(wharf_cluster::ids::Timestamp(backup.header.taken_at))),
+        taken = %humantime::format_rfc3339_seconds(clock::to_system_time(backup.header.taken_at)),
         index = backup.header.index,
         "restored the cluster from a backup; changes after that time are lost"
     );

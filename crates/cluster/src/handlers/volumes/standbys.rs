@@ -21,7 +21,7 @@ use crate::{
         nodes::find_node,
         rules::{EventsResult, Handler, Rules},
     },
-    ids::{NodeId, TaskId, Timestamp},
+    ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
         DesiredState, Failover, NodeState, Standby, StandbyChange, StandbyOrder, StandbyPhase, StandbyStep,
@@ -158,7 +158,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
 
 /// Makes the standby the writer of all volumes of a unit, and stops their tasks, so that they start again
 /// there.
-fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: u64) -> EventsResult {
+fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> EventsResult {
     let order = &unit.record.order;
     let from = unit.record.order.writer;
     let to = unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;

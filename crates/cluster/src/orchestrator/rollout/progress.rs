@@ -124,7 +124,7 @@ fn find_unfinished_batch(context: &Context<'_>, new_tasks: &[&Arc<Task>]) -> Opt
         return None;
     }
     let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
-    let until = first_start.map(|running| running.plus_millis(context.update_config().batch_time()));
+    let until = first_start.map(|running| running.plus(context.update_config().batch_time()));
     until.is_none_or(|until| until > context.now).then_some(SlotProgress::InProgress { until })
 }
 
@@ -185,8 +185,8 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
     let started = context.rollout_start(context.service.template_version);
     // If the leader has changed during the rollout, agents first need time to report the failures that it has
     // missed.
-    let takeover = context.limits.leader_since.filter(|since| monitor > 0 && started < *since);
-    Some(running.plus_millis(monitor)).max(takeover.map(|since| since.plus(RECONNECT_TIME)))
+    let takeover = context.limits.leader_since.filter(|since| !monitor.is_zero() && started < *since);
+    Some(running.plus(monitor)).max(takeover.map(|since| since.plus(RECONNECT_TIME)))
 }
 
 /// Returns whether a slot has not shown yet that the new version works: its task replaces a lost task and has
@@ -231,6 +231,7 @@ fn is_failure(context: &Context<'_>, task: &Task) -> bool {
             .is_some_and(|template| template.restart.condition == RestartCondition::Any),
         _ => false,
     };
-    let is_early = |running| task.status.since.millis_since(running) <= context.update_config().monitor;
+    let is_early =
+        |running| task.status.since.duration_since(running) <= context.update_config().monitor.to_duration();
     has_failed && !has_caused_end(context, task) && task.status.running.is_none_or(is_early)
 }

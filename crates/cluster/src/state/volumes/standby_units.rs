@@ -8,7 +8,7 @@
 use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
     error::Obstacle,
-    ids::NodeId,
+    ids::{Millis, NodeId},
     model::{
         Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, Volume,
         expand::has_placeholder,
@@ -38,13 +38,15 @@ fn check_standby_support(node: &Node) -> Result<(), Obstacle> {
 }
 
 impl Unit<'_> {
-    /// Returns the milliseconds of writes that an automatic failover may lose: the lowest limit of all
+    /// Returns the time span of the writes that an automatic failover may lose: the lowest limit of all
     /// volumes. A volume without standby settings allows no loss.
     #[must_use]
-    pub fn find_max_loss(&self) -> u64 {
-        let limits =
-            self.volumes.iter().map(|volume| volume.spec.standby.map_or(0, |policy| policy.max_loss));
-        limits.min().unwrap_or(0)
+    pub fn find_max_loss(&self) -> Millis {
+        let limits = self
+            .volumes
+            .iter()
+            .map(|volume| volume.spec.standby.map_or(Millis::ZERO, |policy| policy.max_loss));
+        limits.min().unwrap_or(Millis::ZERO)
     }
 
     /// Returns the change that applies `step` to the current version of the unit's order.

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
-    ids::NodeId,
+    ids::{Millis, NodeId},
     model::{
         Affinity, Availability, Condition, Dependency, DeviceRequest, Distance, FailureAction, Mode,
         NetworkSpec, NetworkUse, NodeState, Order, Port, PortMode, Preference, RestartCondition,
@@ -190,10 +190,13 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
         RestartCondition::OnFailure,
         RestartCondition::None,
     ]);
-    let restart =
-        (condition, prop::sample::select(vec![1, 5_000]), prop::option::weighted(0.2, 0_u32..4)).prop_map(
-            |(condition, delay, max_attempts)| RestartPolicy { condition, delay, max_attempts, window: 0 },
-        );
+    let restart = (condition, prop::sample::select(vec![1, 5_000]), prop::option::weighted(0.2, 0_u32..4))
+        .prop_map(|(condition, delay, max_attempts)| RestartPolicy {
+            condition,
+            delay: Millis(delay),
+            max_attempts,
+            window: Millis(0),
+        });
     let action = prop::sample::select(vec![
         FailureAction::Pause,
         FailureAction::Continue,
@@ -204,9 +207,9 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
         (0_u32..3, prop::sample::select(vec![0, 3_000]), action, generate_rarely_true(), any::<bool>())
             .prop_map(|(parallelism, delay, failure_action, start_first, lenient)| UpdateConfig {
                 parallelism,
-                delay,
+                delay: Millis(delay),
                 failure_action,
-                monitor: 5_000,
+                monitor: Millis(5_000),
                 max_failure_ppm: if lenient { 400_000 } else { 0 },
                 order: if start_first { Order::StartFirst } else { Order::StopFirst },
                 chose_default_monitor: lenient,

@@ -1,5 +1,6 @@
 //! Builders of service specs.
 
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{
     FailureAction, Mode, Mount, MountKind, Order, Port, RestartCondition, RestartPolicy, ServiceSpec,
     UpdateConfig,
@@ -11,8 +12,8 @@ pub fn replicated(image: &str, replicas: u32) -> ServiceSpec {
     let mut spec = ServiceSpec { mode: Mode::Replicated { replicas }, ..ServiceSpec::default() };
     spec.template.container.image = image.to_owned();
     spec.template.restart = restart_policy(RestartCondition::Any, 0, None);
-    spec.update = UpdateConfig { monitor: 0, ..UpdateConfig::default() };
-    spec.rollback = UpdateConfig { monitor: 0, ..UpdateConfig::default() };
+    spec.update = UpdateConfig { monitor: Millis(0), ..UpdateConfig::default() };
+    spec.rollback = UpdateConfig { monitor: Millis(0), ..UpdateConfig::default() };
     spec
 }
 
@@ -27,7 +28,7 @@ pub fn job(image: &str, completions: u32, concurrent: u32) -> ServiceSpec {
 
 /// Returns a restart policy with a delay in milliseconds. `None` allows any number of restarts.
 pub fn restart_policy(condition: RestartCondition, delay: u64, max_attempts: Option<u32>) -> RestartPolicy {
-    RestartPolicy { condition, delay, max_attempts, window: 0 }
+    RestartPolicy { condition, delay: Millis(delay), max_attempts, window: Millis(0) }
 }
 
 /// Returns the spec after `change`.
@@ -43,7 +44,7 @@ pub fn with_volume(spec: ServiceSpec) -> ServiceSpec {
 
 /// Returns settings of an update that monitors each new task for five seconds.
 pub fn update_config(parallelism: u32, order: Order, failure_action: FailureAction) -> UpdateConfig {
-    UpdateConfig { parallelism, order, failure_action, monitor: 5_000, ..UpdateConfig::default() }
+    UpdateConfig { parallelism, order, failure_action, monitor: Millis(5_000), ..UpdateConfig::default() }
 }
 
 /// Returns a writable mount of a named volume.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::{Command, Envelope, NewTask, TaskReport},
-    ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
+    ids::{ControllerId, Millis, NodeId, RequestId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
         Availability, CgroupMode, Comparison, Constraint, ContainerSpec, DesiredState, EndpointMode, Exit,
@@ -185,7 +185,7 @@ fn web() -> ServiceSpec {
         working_dir: Some("/srv".to_owned()),
         hostname: Some("web".to_owned()),
         stop_signal: Some("SIGQUIT".to_owned()),
-        stop_grace_period: 3000,
+        stop_grace_period: Millis(3000),
         init: true,
         read_only: true,
         cap_add: strings(&["NET_ADMIN"]),
@@ -218,11 +218,11 @@ fn web() -> ServiceSpec {
         network_mode: NetworkMode::Bridge,
         healthcheck: Some(HealthCheck {
             test: HealthTest::Shell("true".to_owned()),
-            interval: 1000,
-            timeout: 500,
+            interval: Millis(1000),
+            timeout: Millis(500),
             retries: 3,
-            start_period: 2000,
-            start_interval: 100,
+            start_period: Millis(2000),
+            start_interval: Millis(100),
         }),
         logging: LogConfig { max_size: 1 << 20, max_file: 2, ..LogConfig::default() },
         runtime: Some("runc".to_owned()),
@@ -231,9 +231,9 @@ fn web() -> ServiceSpec {
     let constraint = |key, comparison, value: &str| Constraint { key, comparison, value: value.to_owned() };
     let update = UpdateConfig {
         parallelism: 2,
-        delay: 100,
+        delay: Millis(100),
         failure_action: FailureAction::Rollback,
-        monitor: 1000,
+        monitor: Millis(1000),
         max_failure_ppm: 250_000,
         order: Order::StartFirst,
         chose_default_monitor: false,
@@ -250,9 +250,9 @@ fn web() -> ServiceSpec {
             },
             restart: RestartPolicy {
                 condition: RestartCondition::OnFailure,
-                delay: 10,
+                delay: Millis(10),
                 max_attempts: Some(3),
-                window: 60_000,
+                window: Millis(60_000),
             },
             placement: Placement {
                 constraints: vec![

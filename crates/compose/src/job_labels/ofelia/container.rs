@@ -6,14 +6,15 @@
 use std::path::Path;
 
 use wharf_cluster::docker_socket::{CLUSTER_SOCKET, is_docker_socket};
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{ContainerSpec, Mount, MountKind, NetworkMode, NetworkUse, Submounts};
 
 use super::{JobLabels, LabelledService};
 use crate::job_labels::{LabelProblem, is_true};
 use crate::parse::command::split_words;
 
-/// Docker's default time between the stop signal and SIGKILL, in milliseconds.
-const STOP_GRACE_PERIOD: u64 = 10_000;
+/// Docker's default time between the stop signal and SIGKILL.
+const STOP_GRACE_PERIOD: Millis = Millis::from_secs(10);
 
 /// Converts a `job-exec`: a command in a running container of a service.
 pub(super) fn parse_exec(

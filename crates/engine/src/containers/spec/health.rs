@@ -1,14 +1,15 @@
 //! Converts health checks.
 
+use wharf_cluster::ids::Millis;
 use wharf_proto::v1;
 
 use crate::{containers::request::Healthcheck, error::ApiError};
 
-/// Docker's default for the interval and the timeout, in milliseconds, and for the number of retries.
-const DEFAULT_TIME: u64 = 30_000;
+/// Docker's default for the interval and the timeout, and for the number of retries.
+const DEFAULT_TIME: Millis = Millis::from_secs(30);
 const DEFAULT_RETRIES: u32 = 3;
-/// Docker's default for the interval during the start period, in milliseconds.
-const DEFAULT_START_INTERVAL: u64 = 5_000;
+/// Docker's default for the interval during the start period.
+const DEFAULT_START_INTERVAL: Millis = Millis::from_secs(5);
 
 /// Converts a health check. Settings that are absent get Docker's defaults. A check without a test is
 /// disabled: callers have already considered the check of the image.
@@ -35,10 +36,10 @@ pub(crate) fn convert_health_check(check: &Healthcheck) -> Result<v1::HealthChec
         .map_err(|_| ApiError::invalid("Retries in Healthcheck cannot be negative"))?;
     Ok(v1::HealthCheck {
         test,
-        interval: millis("Interval", check.interval, DEFAULT_TIME)?,
-        timeout: millis("Timeout", check.timeout, DEFAULT_TIME)?,
+        interval: millis("Interval", check.interval, DEFAULT_TIME.0)?,
+        timeout: millis("Timeout", check.timeout, DEFAULT_TIME.0)?,
         retries: if retries == 0 { DEFAULT_RETRIES } else { retries },
         start_period: millis("StartPeriod", check.start_period, 0)?,
-        start_interval: millis("StartInterval", check.start_interval, DEFAULT_START_INTERVAL)?,
+        start_interval: millis("StartInterval", check.start_interval, DEFAULT_START_INTERVAL.0)?,
     })
 }

@@ -131,7 +131,7 @@ fn convert_command(container: &ContainerSpec) -> (Option<v1::StringList>, Option
 }
 
 fn convert_stop_timeout(nanos: Option<i64>) -> Result<u64, ApiError> {
-    nanos.map_or(Ok(STOP_TIMEOUT), |nanos| to_millis("ContainerSpec.StopGracePeriod", nanos))
+    nanos.map_or(Ok(STOP_TIMEOUT.0), |nanos| to_millis("ContainerSpec.StopGracePeriod", nanos))
 }
 
 /// Converts a health check. Without a command, it changes settings of the image's check, whose other settings

@@ -29,7 +29,7 @@ pub(super) struct Fluentd {
 impl Fluentd {
     pub(super) fn open(config: &LogConfig, id: &str) -> io::Result<Self> {
         let options = config.options.fluentd.clone();
-        let mut connector = Connector::new(&options.address, Duration::from_millis(options.timeout));
+        let mut connector = Connector::new(&options.address, options.timeout.to_duration());
         let connection = if options.in_background { None } else { Some(connector.connect()?) };
         let mut fields = config.options.attrs.clone();
         fields.insert("container_id".to_owned(), id.to_owned());
@@ -101,7 +101,7 @@ impl Fluentd {
 impl Driver for Fluentd {
     fn write(&mut self, stream: Stream, line: &[u8], at: u64) -> io::Result<()> {
         let expected = self.encode(stream, line, at)?;
-        let mut backoff = Backoff::new(Duration::from_millis(self.options.retry_wait), MAX_RETRY_DELAY);
+        let mut backoff = Backoff::new(self.options.retry_wait.to_duration(), MAX_RETRY_DELAY);
         let mut remaining_retries = self.options.max_retries;
         while let Err(error) = self.send(&expected) {
             self.connection = None;
@@ -120,12 +120,13 @@ mod tests {
     use super::*;
     use crate::logs::LogOptions;
     use std::net::{TcpListener, TcpStream};
+    use wharf_cluster::ids::Millis;
 
     const AT: u64 = 1_709_251_199_000_005_000;
 
     fn config(listener: &TcpListener, change: impl FnOnce(&mut FluentdOptions)) -> LogConfig {
         let address = format!("tcp://{}", listener.local_addr().unwrap());
-        let mut fluentd = FluentdOptions { address, retry_wait: 10, ..FluentdOptions::default() };
+        let mut fluentd = FluentdOptions { address, retry_wait: Millis(10), ..FluentdOptions::default() };
         change(&mut fluentd);
         let attrs = [("container_name".to_owned(), "shop/web.1".to_owned())].into();
         let options = LogOptions { tag: "docker.web".into(), attrs, fluentd, ..LogOptions::default() };

@@ -101,7 +101,7 @@ impl Gelf {
             Server::Tcp(connector, connection) => {
                 // Messages end with a zero byte, which JSON cannot contain.
                 message.push(0);
-                let delay = Duration::from_millis(self.options.reconnect_delay);
+                let delay = self.options.reconnect_delay.to_duration();
                 let mut backoff = Backoff::new(delay, delay);
                 let mut remaining_attempts = self.options.max_reconnects;
                 while let Err(error) = send_by_tcp(connector, connection, &message) {
@@ -189,11 +189,13 @@ mod tests {
     use std::collections::BTreeMap;
     use std::io::{BufRead, BufReader, Read};
     use std::net::TcpListener;
+    use wharf_cluster::ids::Millis;
 
     const AT: u64 = 1_709_251_199_123_005_000;
 
     fn config(address: String, compression: GelfCompression) -> LogConfig {
-        let gelf = GelfOptions { address, compression, reconnect_delay: 10, ..GelfOptions::default() };
+        let gelf =
+            GelfOptions { address, compression, reconnect_delay: Millis(10), ..GelfOptions::default() };
         let attrs = [("container_name".to_owned(), "shop/web.1".to_owned())].into();
         let options = LogOptions { tag: "web".into(), attrs, gelf, ..LogOptions::default() };
         LogConfig { dir: "/nowhere".into(), options }

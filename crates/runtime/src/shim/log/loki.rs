@@ -1,7 +1,7 @@
 //! Log driver for Grafana Loki. Lines are collected for a short time and sent by HTTP.
 
 use std::io::{self, Read, Write};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::unistd::gethostname;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ impl Loki {
         if let Some(host) = gethostname().ok().and_then(|name| name.into_string().ok()) {
             options.labels.entry("host".to_owned()).or_insert(host);
         }
-        let connector = Connector::new(&options.address, Duration::from_millis(options.timeout));
+        let connector = Connector::new(&options.address, options.timeout.to_duration());
         Self { options, connector, batch: Vec::new(), batch_bytes: 0, due: None, lost: None }
     }
 
@@ -146,10 +146,9 @@ impl Loki {
     /// Sends the batch, with retries.
     fn try_to_send(&mut self) -> Result<(), PushError> {
         let body = self.build_body().to_string();
-        let milliseconds = Duration::from_millis;
         let first = self.options.min_backoff;
         let longest = self.options.max_backoff;
-        let mut backoff = Backoff::new(milliseconds(first), milliseconds(longest));
+        let mut backoff = Backoff::new(first.to_duration(), longest.to_duration());
         let mut attempts = 0;
         loop {
             match self.push(body.as_bytes()) {
@@ -173,7 +172,7 @@ impl Driver for Loki {
         if self.batch_bytes >= self.options.batch_size {
             self.flush();
         } else if self.due.is_none() {
-            self.due = Some(Instant::now() + Duration::from_millis(self.options.batch_wait));
+            self.due = Some(Instant::now() + self.options.batch_wait.to_duration());
         }
         Ok(())
     }
@@ -204,6 +203,7 @@ mod tests {
     use crate::logs::LogOptions;
     use std::io::{BufRead, BufReader};
     use std::net::TcpListener;
+    use wharf_cluster::ids::Millis;
 
     /// Accepts a request and responds to it. Returns its headers in lower case, and its body.
     fn accept_request(listener: &TcpListener, status: &str) -> (String, Value) {
@@ -233,7 +233,7 @@ mod tests {
             labels: [("container_name", "shop/web.1"), ("host", "a1")]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into(),
-            min_backoff: 5,
+            min_backoff: Millis(5),
             retries: 1,
             ..LokiOptions::default()
         };

@@ -2,6 +2,7 @@
 
 use super::{Blueprint, Role, ServicePlan};
 use crate::{features::Climate, program::JOB_COMMAND, rng::Rng, workload::SHARED_VOLUME};
+use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{
     Affinity, Canary, ContainerSpec, DeviceRequest, Distance, EndpointMode, FailureAction, HealthCheck,
     HealthTest, Mode, Mount, MountKind, NetworkMode, NetworkUse, Order, Overlap, Placement, Platform, Port,
@@ -104,7 +105,7 @@ impl Draft<'_> {
         } else {
             container.networks.insert(format!("{}_default", self.stack), NetworkUse::default());
         }
-        container.stop_grace_period = self.rng.pick([0, 10_000]);
+        container.stop_grace_period = Millis(self.rng.pick([0, 10_000]));
         container.runtime = self.rng.chance(0.05).then(|| "wharf".to_owned());
         if matches!(self.role, Role::Api | Role::Queue) && self.risks(0.1) {
             let whole = DeviceRequest::Any { kind: "gpu".to_owned(), count: Some(1) };
@@ -121,11 +122,11 @@ impl Draft<'_> {
         if !self.role.is_job() && self.rng.chance(0.3) {
             container.healthcheck = Some(HealthCheck {
                 test: HealthTest::Shell("true".to_owned()),
-                interval: 1_000,
-                timeout: 1_000,
+                interval: Millis(1_000),
+                timeout: Millis(1_000),
                 retries: 3,
-                start_period: self.rng.pick([0, 10_000]),
-                start_interval: 1_000,
+                start_period: Millis(self.rng.pick([0, 10_000])),
+                start_interval: Millis(1_000),
             });
         }
         if self.role == Role::Web && self.risks(0.1) {
@@ -179,9 +180,9 @@ impl Draft<'_> {
         };
         RestartPolicy {
             condition,
-            delay: self.rng.pick([1_000, 5_000]),
+            delay: Millis(self.rng.pick([1_000, 5_000])),
             max_attempts: (self.role.is_job() || is_limited).then_some(2),
-            window: if is_limited { self.rng.pick([0, 60_000]) } else { 0 },
+            window: Millis(if is_limited { self.rng.pick([0, 60_000]) } else { 0 }),
         }
     }
 
@@ -232,14 +233,14 @@ impl Draft<'_> {
             [FailureAction::Pause, FailureAction::Continue, FailureAction::Rollback, FailureAction::Rollback];
         let mut update = UpdateConfig {
             parallelism: self.rng.pick([0, 1, 2]),
-            delay: self.rng.pick([0, 0, 1_000]),
+            delay: Millis(self.rng.pick([0, 0, 1_000])),
             failure_action: self.rng.pick(actions),
             max_failure_ppm: self.rng.pick([0, 0, 0, 400_000]),
             order: self.rng.pick([Order::StopFirst, Order::StartFirst]),
             ..UpdateConfig::default()
         };
         if self.rng.chance(0.5) {
-            update.choose_monitor(self.rng.pick([1_000, 5_000, 9_000]));
+            update.choose_monitor(Millis(self.rng.pick([1_000, 5_000, 9_000])));
         }
         update
     }
@@ -253,7 +254,7 @@ impl Draft<'_> {
             cron: format!("@every {seconds}s"),
             time_zone: self.rng.pick(["", "UTC"]).to_owned(),
             overlap: self.rng.pick([Overlap::Skip, Overlap::Wait, Overlap::Replace]),
-            start_deadline: self.risks(0.2).then_some(10_000),
+            start_deadline: self.risks(0.2).then_some(Millis(10_000)),
             suspended: self.rng.chance(0.05),
         }
     }
@@ -281,7 +282,7 @@ impl Draft<'_> {
                 nano_cpus: choose(0, 100_000_000),
                 memory: choose(1, 1_000),
                 milli_requests: choose(2, 10_000),
-                cooldown: self.blueprint.climate.stretch(self.rng.pick([5, 10])) * 1_000,
+                cooldown: Millis(self.blueprint.climate.stretch(self.rng.pick([5, 10])) * 1_000),
                 ..ScalePolicy::default()
             }));
             if spec.check_scale().is_err() {
@@ -291,7 +292,7 @@ impl Draft<'_> {
         let canary = Canary {
             share: self.rng.pick([10, 50]),
             blue_green: self.rng.chance(0.2),
-            duration: self.rng.pick([5_000, 15_000]),
+            duration: Millis(self.rng.pick([5_000, 15_000])),
             min_requests: self.rng.pick([0, 10, 10]),
             auto_promote: self.rng.chance(0.7),
         };
