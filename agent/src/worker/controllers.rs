@@ -78,7 +78,7 @@ impl Worker {
             desired: DesiredState::Shutdown.keyword().to_owned(),
             // No leader is going to release the task.
             awaits_release: false,
-            release_timeout: std::time::Duration::ZERO,
+            release_timeout: 0,
             ..record
         };
         let tasks = records.map(stop).collect();

@@ -7,9 +7,7 @@ use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
     image_updates::{Assessment, Stage},
-    model::{
-        Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Rollout, Service, Source, TaskState,
-    },
+    model::{Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, TaskState},
     state::State,
 };
 use wharf_proto::v1::{Problem, Remedy};

@@ -289,7 +289,7 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
         match note_problem(router, problems) {
             Ok(router) => declarations.routers.push(router),
             Err(Unusable(reason)) => {
-                declarations.barriers.extend(router::read_barrier(name, options, reason))
+                declarations.barriers.extend(router::read_barrier(name, options, reason));
             }
         }
     }

@@ -96,7 +96,7 @@ impl MountPoints {
             match self.parents.iter_mut().find(|directory| directory.path == parent) {
                 Some(directory) => directory.time_after_creation = time_after_creation,
                 None => {
-                    self.parents.push(ParentDirectory { path: parent, original_time, time_after_creation })
+                    self.parents.push(ParentDirectory { path: parent, original_time, time_after_creation });
                 }
             }
             self.created.push((current.clone(), kind));

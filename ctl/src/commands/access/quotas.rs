@@ -115,10 +115,10 @@ async fn set(client: &Client, args: SetQuota) -> Result<()> {
     }
     let parse_number =
         |text: &str| text.parse::<u64>().map_err(|_| anyhow!("{text:?} is not a whole number"));
-    change_limit(&mut quota.nano_cpus, "cpus", cpus, wharf_units::parse_cpus)?;
-    change_limit(&mut quota.memory, "memory", memory, wharf_units::parse_bytes)?;
-    change_limit(&mut quota.tasks, "tasks", tasks, parse_number)?;
-    change_limit(&mut quota.ports, "ports", ports, parse_number)?;
+    change_limit(&mut quota.nano_cpus, "cpus", cpus.as_deref(), wharf_units::parse_cpus)?;
+    change_limit(&mut quota.memory, "memory", memory.as_deref(), wharf_units::parse_bytes)?;
+    change_limit(&mut quota.tasks, "tasks", tasks.as_deref(), parse_number)?;
+    change_limit(&mut quota.ports, "ports", ports.as_deref(), parse_number)?;
     records::store(client, AccessRecord { value: Some(Value::Quota(quota)), ..record }).await?;
     print_line(&format!("quota {name} {action}"))?;
     let stored = records::find(client, AccessKind::Quota, &name).await?.unwrap_or_default();
@@ -153,14 +153,14 @@ fn warn_about_blocked(quota: &Quota) {
 fn change_limit<E: std::fmt::Display>(
     limit: &mut Option<u64>,
     flag: &str,
-    text: Option<String>,
+    text: Option<&str>,
     parse: impl Fn(&str) -> std::result::Result<u64, E>,
 ) -> Result<()> {
-    match text.as_deref() {
+    match text {
         None => {}
         Some("none") => *limit = None,
         Some(text) => {
-            *limit = Some(parse(text).map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?)
+            *limit = Some(parse(text).map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?);
         }
     }
     Ok(())
