@@ -160,7 +160,8 @@ fn change_limit<E: std::fmt::Display>(
         None => {}
         Some("none") => *limit = None,
         Some(text) => {
-            *limit = Some(parse(text).map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?);
+            let parsed = parse(text).map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?;
+            *limit = Some(parsed);
         }
     }
     Ok(())

@@ -112,7 +112,10 @@ async fn find_working_address(
     let credentials = &client.credentials.get();
     let attempts = addresses.iter().map(|address| {
         let attempt = async move {
-            fetch_certificate(address, Role::Controller, credentials).await.and(Ok(address.clone()))
+            match fetch_certificate(address, Role::Controller, credentials).await {
+                Ok(_) => Ok(address.clone()),
+                Err(error) => Err(error),
+            }
         };
         attempt.boxed_local()
     });
