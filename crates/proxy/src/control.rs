@@ -30,7 +30,11 @@ pub fn serve(socket: &UnixListener, threads: usize) -> anyhow::Result<()> {
         match socket.accept() {
             // The agent repeats a request that has failed. It also connects without a request, to see whether
             // the process lives.
-            Ok((stream, _)) => drop(control.answer(&stream)),
+            Ok((stream, _)) => {
+                drop(control.answer(&stream));
+                // Parsing a large table leaves free pages in this thread's heap.
+                mimalloc::collect(true);
+            }
             // Clients may have taken all file descriptors.
             Err(_) => std::thread::sleep(Duration::from_millis(10)),
         }

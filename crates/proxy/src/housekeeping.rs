@@ -40,10 +40,9 @@ pub(crate) fn run(proxy: &'static Proxy) {
             proxy.pools.lock().close_unused();
         }
         if round % TRIM_INTERVALS == 0 {
-            #[cfg(target_env = "gnu")]
-            // SAFETY: the allocator only returns pages on which nothing is allocated.
-            unsafe {
-                libc::malloc_trim(0);
+            // Each thread has a heap of its own, and only that thread can return its free pages.
+            for worker in &proxy.workers {
+                worker.runtime.spawn(async { mimalloc::collect(true) });
             }
         }
     }
