@@ -48,13 +48,12 @@ pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
         let mut listed = log.listed_kinds.subscribe();
         tokio::spawn(async move {
             tokio::select! {
-                            biased;
-                            // The condition is never true, so this ends when the log is dropped. Stop
-                            // watching at once then: a
-            // further attempt would be a call in the name of a user who may have been removed.
-                            _ = listed.wait_for(|_| false) => {}
-                            () = watching => {}
-                        }
+                biased;
+                // The condition is never true, so this ends when the log is dropped. Stop watching at once
+                // then: a further attempt would be a call in the name of a user who may have been removed.
+                _ = listed.wait_for(|_| false) => {}
+                () = watching => {}
+            }
         });
     }
 }
