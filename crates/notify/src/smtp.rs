@@ -160,9 +160,9 @@ impl Session {
             let mut bytes = Vec::new();
             limited.read_until(b'\n', &mut bytes).await.map_err(|error| describe_io_error(&error))?;
             let line = String::from_utf8_lossy(&bytes);
-            let code = line.get(..3).and_then(|code| code.parse().ok());
             let is_complete = line.ends_with('\n');
-            let (Some(code), true) = (code, is_complete) else {
+            let code = if is_complete { line.get(..3).and_then(|code| code.parse().ok()) } else { None };
+            let Some(code) = code else {
                 return Err(Failure::new(
                     "the server ends the connection, or is no mail server; check the port",
                 ));
