@@ -64,8 +64,8 @@ pub(crate) fn find_view(kind: Kind) -> Option<KindView> {
 trait View: Into<Object> {
     /// Action that a role of the user must allow in some stack.
     const ACTION: Action = Action::Read;
-    /// False if a controller must not answer from its own state, which may still have rights that the user
-    /// has lost.
+    /// Whether a controller may answer from its own, possibly outdated copy of the state. In that copy, the
+    /// user may still have rights that were revoked since, so sensitive kinds set this to false.
     const ALLOWS_STALE: bool = true;
 
     /// Returns the objects that the filter selects.
@@ -74,13 +74,14 @@ trait View: Into<Object> {
     /// Removes what a non-admin user may not read. Returns whether the rest may be sent.
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool;
 
-    /// Adds the objects that an event may have changed. `state` includes the event.
+    /// Adds the objects that an event may have changed. The event is already applied to `state`. By default,
+    /// any event may have changed any object.
     fn add_affected(_event: &Event, _state: &State, affected: &mut Affected) {
         affected.everything = true;
     }
 
-    /// Returns the object with this id, if the filter selects it. A kind needs this if it adds ids to
-    /// [`Affected`].
+    /// Returns the object with this id, if the filter selects it. A kind must implement this if its
+    /// `add_affected` adds ids to [`Affected`].
     fn select_by_id(_filter: &Filter, _state: &State, _id: u64) -> Option<(SortKey, Self)> {
         None
     }
@@ -98,8 +99,8 @@ pub(crate) struct Affected {
 /// Objects in the order in which they are shown.
 pub(crate) type Found = BTreeMap<SortKey, Object>;
 
-/// Functions of a [`View`], for callers that do not know its message. They return only what the filter's user
-/// may read.
+/// The constants and functions of a [`View`] without its message type, for callers that learn the kind only
+/// at run time. `find` and `find_by_id` return only what the filter's user may read.
 #[derive(Clone, Copy)]
 pub(crate) struct KindView {
     pub(crate) action: Action,
@@ -123,6 +124,8 @@ impl KindView {
     }
 }
 
+/// Removes from a message what the filter's user may not read. Returns `None` if the user may not see the
+/// object at all. The filter of an admin has no `rights`, so an admin gets the whole message.
 fn restrict<V: View>(
     filter: &Filter,
     state: &State,

@@ -46,7 +46,8 @@ pub(crate) enum Lookup<T> {
 }
 
 /// Looks up the object of the request with the id `request_id` in the current state. `find` fails if the
-/// object is missing.
+/// object is missing. If the state then remembers an earlier attempt of the same request, the response or the
+/// error of that attempt is returned instead.
 pub(crate) fn look_up<T>(
     core: &Core,
     request_id: &[u8],

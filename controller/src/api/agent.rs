@@ -67,18 +67,23 @@ impl AgentApi for AgentService {
             let _ = outgoing.send(final_message).await;
         });
         let mut response = Response::new(ReceiverStream::new(messages));
+        // Tell the agent from which IP address its connection arrives, which differs from its own behind NAT.
         if let Ok(address) = remote.ip().to_canonical().to_string().parse() {
             response.metadata_mut().insert(wharf_proto::SEEN_ADDRESS_HEADER, address);
         }
         Ok(response)
     }
 
+    /// Takes the commands that users run in the node's containers (`exec`), and returns those whose user has
+    /// lost access to the task since.
     async fn check_commands(
         &self,
         request: Request<OwnedCommands>,
     ) -> Result<Response<OwnedCommands>, Status> {
         let node = find_node_id(&request)?;
-        // An older state could lack an account that has just logged in.
+        // An outdated state could lack an account that has just logged in, whose command would then be
+        // returned.
+
         let state = self.core.read_latest().await?.state;
         let mut commands = request.into_inner().commands;
         commands.retain(|command| {
@@ -119,7 +124,8 @@ async fn run_session(
     outgoing: &mpsc::Sender<Result<ControllerMessage, Status>>,
 ) -> Result<(), Status> {
     let Some(sessions) = wait_for_sessions(core).await else {
-        // The agent may be unable to reach the leader. `peers/status.rs` reports these agents to the leader.
+        // The agent may be unable to reach the leader to which it is redirected. So `peers/status.rs` tells
+        // the leader which agents this controller has heard from.
         core.peer_statuses.record_redirect(node, Instant::now());
         return Ok(());
     };
@@ -156,9 +162,9 @@ async fn read_first_message<T>(inbound: &mut Streaming<T>) -> Result<T, Status> 
 /// Creates the message that sends an agent to the leader. The address in it is empty if no other leader is
 /// known.
 fn create_redirect(core: &Core) -> ControllerMessage {
-    let leader = core.leadership.borrow().leader.filter(|leader| *leader != core.id.0);
+    let other_leader = core.leadership.borrow().leader.filter(|leader| *leader != core.id.0);
     let state = core.published.state();
-    let controller = leader.and_then(|leader| state.controller(ControllerId(leader)));
-    let leader = controller.map(|controller| controller.address.clone()).unwrap_or_default();
-    ControllerMessage { message: Some(controller_message::Message::Redirect(Redirect { leader })) }
+    let controller = other_leader.and_then(|leader| state.controller(ControllerId(leader)));
+    let address = controller.map(|controller| controller.address.clone()).unwrap_or_default();
+    ControllerMessage { message: Some(controller_message::Message::Redirect(Redirect { leader: address })) }
 }

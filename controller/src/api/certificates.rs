@@ -1,4 +1,7 @@
-//! gRPC service that lists and revokes certificates, and rotates the certificate authority.
+//! gRPC service that lists and revokes certificates, and rotates the cluster's CA (*authority*).
+//!
+//! A rotation has three steps. `start_rotation` creates the new CA. Each holder of a certificate calls
+//! `confirm_authority` once it has the new CA. `finish_rotation` then retires the old CA.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -70,11 +73,11 @@ impl CertificateApi for CertificateService {
 
     async fn revoke_certificate(&self, request: Request<RevokeCertificateRequest>) -> WriteResult {
         let call = Call::from_request(&self.core, &request)?;
-        let own = Caller::from_extensions(&request)?.identity().cloned();
+        let caller_identity = Caller::from_extensions(&request)?.identity().cloned();
         let RevokeCertificateRequest { request_id, role, id, force } = request.into_inner();
         let role = HolderRole::from_keyword(&role)
             .ok_or_else(|| Status::invalid_argument("role: must be admin or registry"))?;
-        // Any role checks the characters of the id.
+        // This only validates the characters of `id`. The cluster name and the role do not matter for that.
         Identity::new("any", Role::Admin, &id)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if role == HolderRole::Admin && id == SOCKET_ADMIN_ID {
@@ -82,7 +85,9 @@ impl CertificateApi for CertificateService {
                 "admin {id} has no certificate: it is root on a controller, who uses its docker.sock"
             )));
         }
-        // Certificates from below feature level 5 have no record until they are used.
+        // An unknown id needs `--force`. It may still be valid, because certificates from below feature level
+        // 5 have no record until they are used. All admins from below that level share `SHARED_ADMIN_ID`, so
+        // it is known.
         let is_known = call.published.state().certificate_holder(role, &id).is_some()
             || (role == HolderRole::Admin && id == SHARED_ADMIN_ID);
         if !force && !is_known && role.is_revocable() {
@@ -90,7 +95,11 @@ impl CertificateApi for CertificateService {
                 "the cluster has not seen {role} {id}; see `wharf certificate ls`, or revoke it with --force"
             )));
         }
-        if !force && own.is_some_and(|own| to_holder_role(own.role) == role && own.id == id) {
+        if !force
+            && caller_identity.is_some_and(|caller_identity| {
+                to_holder_role(caller_identity.role) == role && caller_identity.id == id
+            })
+        {
             return Err(Status::failed_precondition(format!(
                 "{role} {id} is your own identity; with --force, you then need the file admin.json of a controller (wharf context add)"
             )));
@@ -111,6 +120,7 @@ impl CertificateApi for CertificateService {
             hash: created.hash().to_string(),
             replaced_hash: current.hash().to_string(),
         };
+        // The join tokens are replaced together with the CA.
         let tokens = generate_token_secrets().map_err(|error| failed(&error))?;
         write(&call, &request.get_ref().request_id, Command::StartRotation { authority, tokens })
             .await

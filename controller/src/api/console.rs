@@ -47,7 +47,8 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    /// Creates the console. `channel` leads to the gate of this controller.
+    /// Creates the console. `channel` leads to this controller's own gRPC API, through the gate that
+    /// authorizes each call.
     pub(crate) fn new(core: Arc<Core>, channel: Channel, credentials: CredentialsCell) -> Arc<Self> {
         Arc::new(Console { core, channel, credentials, thread: OnceCell::new() })
     }
@@ -74,6 +75,8 @@ impl Console {
             .map_err(|status| audit::record_refused_call(&self.core, caller, None, "Console", status))?;
         let has_session = caller.browser_session().is_some();
         let caller = caller.clone();
+        // Each gRPC call of the console names the browser's user in a header, so it gets only that user's
+        // rights.
         let transport = BoxCloneSyncService::new(self.channel.clone().map_request(
             move |mut call: http::Request<Body>| {
                 caller.set_forwarded_for(call.headers_mut());
@@ -83,12 +86,15 @@ impl Console {
         let authority = self.credentials.get().ca_hash();
         let visitor =
             Visitor { name: actor.name.to_string(), rights: actor.rights, has_session, transport, authority };
-        // The work ends if the browser leaves.
+        // If the browser disconnects, this future is dropped, which aborts the tokio task on the console's
+        // thread.
+
         AbortOnDropHandle::new(self.find_thread().await?.spawn(wharf_console::answer(visitor, request)))
             .await
             .map_err(|error| describe_failure(&error))
     }
 
+    /// Returns the runtime of the console's thread, and starts that thread on the first call.
     async fn find_thread(&self) -> Result<&Handle, Status> {
         self.thread
             .get_or_try_init(async || self.start_thread())

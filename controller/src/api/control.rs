@@ -9,7 +9,8 @@
 //! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
 //! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks
 //!   that are about to start
-//! * `nodes`: changes of nodes; `node_down`: nodes that are lost
+//! * `job_runs`: runs of jobs with parameters
+//! * `nodes`: changes of nodes; `node_down`: nodes that are lost; `drain_plan`: preview of a drain
 //! * `members`: controllers; `time_reset`: the cluster's time; `tokens`: join tokens
 //! * `access`: accounts, groups, permits and quotas; `visibility`: what a client may read;
 //!   `run_owner`: the stack of its containers
@@ -91,6 +92,7 @@ impl ControlService {
         ControlApiServer::new(ControlService { core })
     }
 
+    /// Returns the context of a request: this controller, and the client with its rights.
     fn begin<T>(&self, request: &Request<T>) -> Result<Call, Status> {
         Call::from_request(&self.core, request)
     }
@@ -98,7 +100,11 @@ impl ControlService {
 
 type ApiResult<T> = Result<Response<T>, Status>;
 
-/// Implements the service. A line of the table is a call that only passes its request to a function.
+/// Implements `ControlApi` for [`ControlService`].
+///
+/// The first block is a table of the calls that only pass their request on. The line
+/// `name(Request) -> Response = module::function;` becomes a method `name` that calls
+/// `module::function(&call, request)`. The items after the table are copied into the `impl` unchanged.
 macro_rules! implement_calls {
     ({ $($name:ident($request:ident) -> $response:ty = $module:ident::$function:ident;)* } $($other:tt)*) => {
         #[tonic::async_trait]
@@ -192,7 +198,7 @@ implement_calls! {
     }
 
     async fn show_token(&self, request: Request<ShowTokenRequest>) -> ApiResult<TokenResponse> {
-        // The role is parsed first, so that the entry has no text of the client.
+        // The role is parsed first, so that the audit log's entry contains no arbitrary text from the client.
         let role = parse_join_role(&request.get_ref().role)?.to_string();
         self.begin(&request)?.record_decision(audit::describe("join-token.show", role), Ok(())).await?;
         tokens::show(&self.core, &request.into_inner()).await.map(Response::new)

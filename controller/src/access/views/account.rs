@@ -19,6 +19,7 @@ impl View for v1::AccessRecord {
         selected.map(|record| (SortKey::from_name(&record.name), convert_record(state, record)))
     }
 
+    /// Non-admin users see no accounts.
     fn restrict(&mut self, _: &State, _: &Rights) -> bool {
         false
     }

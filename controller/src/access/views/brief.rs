@@ -7,10 +7,12 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-/// Converts a task of a service. With the settings of its container, clients need not read the service.
+/// Converts a task of a service. The result includes the settings of its container, so that clients need not
+/// request the service too.
 pub(super) fn convert_task(state: &State, service: &Service, task: &Task) -> v1::Task {
     let listed = v1::ListedContainer {
         spec: state.template_of(task).map(|template| convert_container(&template.container)),
+        // The protocol calls this field `posted`: the settings as a client of Docker's API wrote them.
         posted: service.spec.docker_settings.clone(),
         removing: service.removing,
     };
@@ -21,8 +23,9 @@ pub(super) fn convert_task(state: &State, service: &Service, task: &Task) -> v1:
     }
 }
 
+/// Converts a service, with the container settings of each of its templates.
 pub(super) fn convert_service(service: &Service) -> v1::Service {
-    // A standalone container has a single template, which is the template of its spec.
+    // A standalone container has a single template, which `spec` contains, so it needs no history.
     let history = if service.is_standalone() {
         Vec::new()
     } else {
@@ -57,10 +60,11 @@ fn convert_template(template: &TaskTemplate) -> v1::TaskTemplate {
 }
 
 fn convert_container(container: &ContainerSpec) -> v1::ContainerSpec {
-    // The summary of a standalone container contains its command.
+    // Only a standalone container has a `lifecycle`. Its `summary` is JSON with the settings that lists show.
+    // The summary contains the command, so `entrypoint` and `command` are left out then.
     let has_summary =
         container.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.summary.bytes().is_empty());
-    let words = |words: &Option<Vec<String>>| {
+    let convert_words = |words: &Option<Vec<String>>| {
         if has_summary {
             return None;
         }
@@ -71,21 +75,22 @@ fn convert_container(container: &ContainerSpec) -> v1::ContainerSpec {
         NetworkMode::Host => "host",
         NetworkMode::None => "none",
     };
-    // The request that created the container may be large. Lists show its summary.
-    let lifecycle = |lifecycle: &Lifecycle| v1::Lifecycle {
+    // A lifecycle also holds the request that created the container, which may be large. Lists do not need
+    // it.
+    let keep_only_summary = |lifecycle: &Lifecycle| v1::Lifecycle {
         summary: lifecycle.summary.bytes().to_vec().into(),
         ..v1::Lifecycle::default()
     };
     v1::ContainerSpec {
         image: container.image.clone(),
-        entrypoint: words(&container.entrypoint),
-        command: words(&container.command),
+        entrypoint: convert_words(&container.entrypoint),
+        command: convert_words(&container.command),
         labels: container.labels.clone(),
         mounts: container.mounts.iter().map(v1::Mount::from).collect(),
         ports: container.ports.iter().map(v1::Port::from).collect(),
         network_mode: network_mode.to_owned(),
         networks: container.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
-        lifecycle: container.lifecycle.as_ref().map(lifecycle),
+        lifecycle: container.lifecycle.as_ref().map(keep_only_summary),
         ..v1::ContainerSpec::default()
     }
 }

@@ -27,7 +27,8 @@ impl View for v1::Controller {
         let all = convert_controllers(core, state).into_iter();
         all.filter(|controller| filter.selects_name_or_id(&controller.name, &controller.id)).map(
             |controller| {
-                // The ids of nodes and controllers have the same text format.
+                // The ids of nodes and controllers have the same text format, so `NodeId` can parse this id
+                // to a number.
                 let number = controller.id.parse::<NodeId>().map_or(0, |id| id.0);
                 (SortKey { number, ..SortKey::from_name(&controller.name) }, controller)
             },
@@ -47,25 +48,31 @@ impl View for v1::Controller {
 }
 
 /// Returns all controllers. Only the leader knows the log indexes and reachability of all others.
+///
+/// Most fields have two sources: this controller knows its own values, and takes those of another controller
+/// from Raft or from the latest status report that it has received from it.
 pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
     let raft_status = core.raft.status().borrow().clone();
     let peer_infos = core.peers.infos();
     let reports = core.peer_statuses.latest();
     let (now, own_time) = (Instant::now(), clock::now());
+    // The median of the voters' clocks, with which each controller's clock is compared.
     let cluster_time = core.peer_statuses.median_time(own_time, &raft_status, now);
     let last_log_index = |id: u64| {
         if id == raft_status.id {
             return raft_status.last_index;
         }
-        // The leader knows which entries its followers have on disk, once they have responded.
+        // The leader knows which entries a follower has on disk. The index is 0 until the follower has
+        // responded, so the follower's own report is the fallback.
         let match_index = raft_status.peers.get(&id).map(|peer| peer.matched).filter(|index| *index > 0);
         let reported_index = reports.get(&id).map(|report| report.status.last_index);
         match_index.or(reported_index).unwrap_or_default()
     };
+    // End of the longest known log. `behind` is the distance from it.
     let latest_index = raft_status.leader.map_or(0, last_log_index).max(raft_status.last_index);
-    let controller_view = |controller: &model::Controller| {
+    let convert_controller = |controller: &model::Controller| {
         let id = controller.id.0;
-        let is_own = controller.id == core.id;
+        let is_this_controller = controller.id == core.id;
         let peer = raft_status.peers.get(&id);
         let role = if raft_status.leader == Some(id) {
             "leader"
@@ -78,9 +85,10 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         let report = reports.get(&id);
         let last_index = last_log_index(id);
         let wrong_address = core.peer_search.describe_wrong_address(id, now);
-        // Raft marks a peer as active whenever a message from it arrives, even if messages to it are lost.
+        // Raft marks a peer as active whenever a message from it arrives, even if messages to it are lost. So
+        // an active peer that does not answer at its advertised address is not regarded as responding.
         let is_responding = wrong_address.is_none() && peer.is_some_and(|peer| peer.active);
-        let message = if is_own {
+        let message = if is_this_controller {
             let is_fresh = true;
             describe_problems(raft_status.low_disk_free_bytes, is_fresh, Some(own_time), cluster_time)
         } else if let Some(problem) = wrong_address {
@@ -88,40 +96,43 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         } else {
             report.map_or_else(String::new, |report| describe_peer_problems(report, cluster_time, now))
         };
-        let (free_bytes, controller_time) = if is_own {
+        // Both sources give the free bytes only if the disk is nearly full.
+        let (low_disk_free_bytes, controller_time) = if is_this_controller {
             (raft_status.low_disk_free_bytes, Some(own_time))
         } else if let Some(report) = report {
             (report.status.short_of_space, read_fresh_clock(report, now))
         } else {
             (None, None)
         };
-        let clock_error =
-            controller_time.zip(cluster_time).and_then(|(own, all)| describe_clock_error(own, all));
+        let clock_error = controller_time
+            .zip(cluster_time)
+            .and_then(|(controller_time, cluster_time)| describe_clock_error(controller_time, cluster_time));
         v1::Controller {
             id: controller.id.to_string(),
             name: controller.name.clone(),
             address: controller.address.clone(),
             role: role.to_owned(),
             // The leader knows which controllers respond. Another controller knows this only of the leader.
-            reachable: is_own
+            reachable: is_this_controller
                 || is_responding
                 || (raft_status.role != Role::Leader && raft_status.leader == Some(id)),
-            // The message has the last known log index under this name.
+            // The protocol calls the last known log index `matched`.
             matched: last_index,
             joined: controller.joined.0,
-            version: if is_own {
+            version: if is_this_controller {
                 OWN_VERSION.to_owned()
             } else {
                 peer_info.map(|info| info.version.clone()).unwrap_or_default()
             },
             // The term of this controller, because others do not report theirs.
             term: raft_status.term,
-            applied: if is_own {
+            applied: if is_this_controller {
                 raft_status.applied
             } else {
                 report.map_or(0, |report| report.status.applied)
             },
-            level: if is_own {
+            // The highest feature level that the controller's program supports.
+            level: if is_this_controller {
                 core.max_feature_level.0.into()
             } else {
                 peer_info.map_or(0, |info| info.level.0.into())
@@ -130,11 +141,11 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
             demoted: !controller.votes,
             behind: latest_index.saturating_sub(last_index),
             message,
-            has_full_disk: free_bytes.is_some(),
+            has_full_disk: low_disk_free_bytes.is_some(),
             has_wrong_clock: clock_error.is_some(),
         }
     };
-    state.controllers().map(controller_view).collect()
+    state.controllers().map(convert_controller).collect()
 }
 
 /// Returns the time on another controller's clock, unless its last report is old.

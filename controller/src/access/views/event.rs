@@ -28,12 +28,18 @@ impl View for v1::Event {
             .map(|event| (SortKey::from_number(event.sequence), event))
     }
 
+    /// A non-admin user sees the events of nodes and controllers, and those of objects that the user may
+    /// read.
+    ///
+    /// `self.stack` is the stack that owned the object at the time of the event. It is empty if the object's
+    /// name contains the stack, or if no stack was recorded; the owner is then found by the object's name.
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let name = self.name.as_str();
+        // For volumes, networks, secrets and configs, which an admin can share with other stacks by a permit.
         let is_object_visible = |subject: Subject<'_>| match self.stack.as_str() {
             "" => is_visible(state, rights, subject),
-            stack => {
-                rights.allows(Action::Read, stack)
+            recorded_stack => {
+                rights.allows(Action::Read, recorded_stack)
                     || is_permitted_for(state, rights, Action::Read, &subject.to_privilege())
             }
         };
@@ -42,8 +48,10 @@ impl View for v1::Event {
             Some(Kind::Service | Kind::Task) if !self.stack.is_empty() => {
                 rights.allows(Action::Read, &self.stack)
             }
+            // A source (where the cluster fetches a stack's Compose file) has the name of its stack.
             Some(Kind::Stack | Kind::Source) => rights.allows(Action::Read, name),
             Some(Kind::Task) if !self.service.is_empty() => may_read_service(state, rights, &self.service),
+            // If a task's service is unknown, the stack is taken from the task's name.
             Some(Kind::Service | Kind::Task) => may_read_service(state, rights, name),
             Some(Kind::Volume) => is_object_visible(Subject::Volume(name)),
             Some(Kind::Network) => is_object_visible(Subject::Network(name)),
@@ -54,9 +62,11 @@ impl View for v1::Event {
     }
 }
 
-/// Returns whether an event concerns the selected stack or service, or an object in it. The name of its
-/// object is `STACK`, `STACK/SERVICE` or `STACK/SERVICE.SLOT`, for example.
+/// Returns whether an event passes the filter's stack, service and names. The name of the event's object is
+/// `STACK`, `STACK/SERVICE` or `STACK/SERVICE.SLOT`, for example.
 fn is_selected(filter: &Filter, event: &v1::Event) -> bool {
+    // `is_by_owner` asks for the stack whose roles apply to the object. The event records that stack only if
+    // it cannot be read from the name.
     let is_in_stack = if filter.is_by_owner && !event.stack.is_empty() {
         event.stack == filter.stack
     } else {
@@ -97,13 +107,17 @@ impl<'a> EventConverter<'a> {
             stack: record.stack.as_deref().unwrap_or_default().to_owned(),
             action: record.action.to_string(),
             message: record.message.to_string(),
-            // `repeated` does not count the latest event.
+            // `repeated` counts the earlier events with the same content, so 1 is added for this event.
             count: record.repeated.saturating_add(1),
         }
     }
 
-    /// Returns the name of a task's service, or an empty string if it cannot be determined. The task's name
-    /// continues with a dot and the slot: a number, or the name of a node. All these names can contain dots.
+    /// Returns the name of a task's service, or an empty string if it cannot be determined.
+    ///
+    /// A task's name is `STACK/SERVICE.SLOT`, where the slot is a number or the name of a node. Names of
+    /// services and nodes can contain dots: `shop/web.eu.node1` may be `shop/web.eu` on `node1`, or
+    /// `shop/web` on `eu.node1`. So each dot is tried, from the right, until the parts are a known service
+    /// and a valid slot.
     fn find_service<'t>(&self, task: &'t str) -> &'t str {
         let is_service = |name: &str| {
             let exists = || name.parse().is_ok_and(|name| self.state.service_named(&name).is_some());

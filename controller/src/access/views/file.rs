@@ -26,6 +26,7 @@ impl View for v1::StoredFile {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let Some(kind) = FileKind::from_keyword(&self.kind) else { return false };
+        // The content of a config needs a higher permission than its name and labels.
         let subject = Subject::File(kind, &self.name);
         if !shows_values(state, rights, subject) {
             self.data = None;

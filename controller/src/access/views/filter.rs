@@ -17,8 +17,8 @@ pub(crate) struct SortKey {
     pub(super) name: String,
     /// Slot of a task, number of an event, or id of a service, node or controller.
     pub(super) number: u64,
-    /// Id of an object whose name can change. Newer tasks have higher ids, so the newest task of a slot comes
-    /// first.
+    /// Id of an object whose name can change. Newer tasks have higher ids, so the reversed order puts the
+    /// newest task of a slot first.
     pub(super) id: Option<Reverse<u64>>,
 }
 
@@ -32,7 +32,8 @@ impl SortKey {
         SortKey { number, ..SortKey::default() }
     }
 
-    /// Returns the part of the key that stays the same for the life of the object.
+    /// Returns the part of the key that stays the same for the life of the object: its id if it has one, or
+    /// else the whole key. A watch recognizes a renamed object by this.
     pub(crate) fn into_identity(self) -> Self {
         match self.id {
             Some(Reverse(id)) => SortKey::from_number(id),
@@ -61,7 +62,7 @@ pub(crate) struct Filter {
     pub(crate) includes_old_tasks: bool,
     /// Number of the last event that the client has received, or 0.
     pub(crate) last_event: u64,
-    /// Set for requests of a non-admin user, who gets only what concerns some stacks.
+    /// Rights of a non-admin user, which limit the result. `None` for an admin, who gets everything.
     pub(crate) rights: Option<Rights>,
 }
 
@@ -93,16 +94,17 @@ impl Filter {
         self.node.is_empty() || state.find_node(&self.node).is_some_and(|node| is_on(node.id))
     }
 
-    /// Returns whether the request selects the objects of a stack.
+    /// Returns whether an object passes the request's `stack`. `declaring_stack` is the stack whose Compose
+    /// file declares the object, if any. `find_owner` returns the stack whose roles apply to the object.
     pub(super) fn selects_stack<'a>(
         &self,
-        declaring: Option<&str>,
+        declaring_stack: Option<&str>,
         find_owner: impl FnOnce() -> &'a str,
     ) -> bool {
         if self.stack.is_empty() {
             return true;
         }
-        if self.is_by_owner { self.stack == find_owner() } else { Some(&*self.stack) == declaring }
+        if self.is_by_owner { self.stack == find_owner() } else { Some(&*self.stack) == declaring_stack }
     }
 
     /// Returns whether a service matches the request's `stack` and `service`.

@@ -1,9 +1,14 @@
 //! Describes the state of the built-in reverse proxy for clients: routes, their certificates, DNS records,
 //! and the proxy on each node.
 //!
-//! `Routing` is the routing table that is derived from the labels of services. A route is *shadowed* if
-//! another route receives its requests. An *entrance* is a kind of port of the proxies, such as HTTP or
-//! HTTPS. The functions that take `rights` return only what the caller may read.
+//! * `Routing` is the routing table that is derived from the labels of services. For each route, it has a
+//!   `RouteSource` at the same index: the service with the labels, and the `router` that these declare.
+//! * A route is *shadowed* if an earlier route receives all its requests.
+//! * A route is *broken* if its labels are unusable. It stays in the table, so that no other route receives
+//!   its requests.
+//! * An *entrance* is a kind of port of the proxies, such as HTTP or HTTPS.
+//!
+//! The functions that take `rights` return only what the caller may read.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +16,7 @@ use crate::leader::decide::dispatcher::has_floating_address;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     ids::{ServiceId, Timestamp},
-    model::{Activity, Issuer, IssuerKey, Node, NodeState, Task, TaskState},
+    model::{Activity, Issuer, IssuerKey, Node, NodeState, SiteCertificate, Task, TaskState},
     routing::{
         RouteSource, Routing,
         addresses::{list_managed_hosts, list_public_addresses},
@@ -27,11 +32,11 @@ use wharf_proto::v1::{self, ProxyNode, ProxyStatus, RouteHelper, RouteProblem, R
 use wharf_routes::{
     control::Entrance,
     labels::split_reference,
-    table::{Route, RouteTarget},
+    table::{Pool, Route, RouteTarget},
 };
 
-/// Returns the routes of a stack, the problems in its labels, and its services that routes of other stacks
-/// use. An empty `stack` selects all stacks that the caller may read.
+/// Returns the routes of a stack, the problems in its labels, and its *helpers*: services that define or
+/// serve a middleware of another stack's route. An empty `stack` selects all stacks that the caller may read.
 pub(crate) fn list_routes(
     state: &State,
     routing: &Routing,
@@ -45,12 +50,12 @@ pub(crate) fn list_routes(
     let services = list_declaring_services(state)
         .filter(|service| is_selected(find_service_owner(&service.name, &service.spec)));
     let problems = services.flat_map(|service| {
-        let found = read_declarations(
+        let declarations = read_declarations(
             &service.name.service,
             &service.spec,
             !state.proxy_settings().ignores_traefik_labels,
         );
-        found
+        declarations
             .unwrap_or_default()
             .problems
             .into_iter()
@@ -58,16 +63,19 @@ pub(crate) fn list_routes(
     });
     let mut helpers = Vec::new();
     for (route, source) in routing.table.routes.iter().zip(&routing.sources) {
-        let show = |name: &String| {
+        // The caller learns that the service is in use, even if the route's stack is hidden from the caller.
+        let name_if_readable = |name: &String| {
             if rights.allows(Action::Read, &route.stack) { name.clone() } else { String::new() }
         };
-        let of_others =
-            source.helpers.iter().filter(|(stack, _)| *stack != route.stack && is_selected(stack));
-        helpers.extend(of_others.map(|(stack, service)| RouteHelper {
-            stack: stack.clone(),
+        let helpers_in_other_stacks = source
+            .helpers
+            .iter()
+            .filter(|(helper_stack, _)| *helper_stack != route.stack && is_selected(helper_stack));
+        helpers.extend(helpers_in_other_stacks.map(|(helper_stack, service)| RouteHelper {
+            stack: helper_stack.clone(),
             service: service.to_string(),
-            route_stack: show(&route.stack),
-            route: show(&route.name),
+            route_stack: name_if_readable(&route.stack),
+            route: name_if_readable(&route.name),
         }));
     }
     Routes { routes, problems: problems.collect(), helpers }
@@ -84,7 +92,7 @@ pub(crate) fn describe_routes(
     let entrances = list_entrances(state, routing);
     let mut listed_broken_routes = BTreeSet::new();
     let mut described = Vec::new();
-    for ((route, source), shadow) in
+    for ((route, source), shadowing_route) in
         routing.table.routes.iter().zip(&routing.sources).zip(routing.find_shadows())
     {
         let is_selected = stack.is_empty() || stack == route.stack;
@@ -97,8 +105,9 @@ pub(crate) fn describe_routes(
         {
             continue;
         }
-        let shadow = shadow.map(|shadow| describe_shadow(shadow, rights.allows(Action::Read, &shadow.stack)));
-        described.push(describe_route(state, &entrances, route, source, shadow, now));
+        let shadow_reason =
+            shadowing_route.map(|other| describe_shadow(other, rights.allows(Action::Read, &other.stack)));
+        described.push(describe_route(state, &entrances, route, source, shadow_reason, now));
     }
     described
 }
@@ -107,7 +116,8 @@ pub(crate) fn describe_routes(
 fn choose_entrance(entrances: &BTreeSet<Entrance>, route: &Route, source: &RouteSource) -> Option<Entrance> {
     let serves_https = route.serves_https && entrances.contains(&Entrance::Https);
     let serves_http = route.serves_http && entrances.contains(&Entrance::Http);
-    // Unless the route asks for HTTPS, browsers do not trust its certificate.
+    // Browsers do not trust the certificate of a route that does not ask for HTTPS. So HTTP is preferred for
+    // such a route.
     let asks_for_https = source.router.redirects || source.router.tls == wharf_routes::labels::Tls::Public;
     if serves_https && (asks_for_https || !serves_http) {
         Some(Entrance::Https)
@@ -129,40 +139,35 @@ fn list_urls(state: &State, entrance: Entrance, source: &RouteSource) -> Vec<Str
     hosts.into_iter().map(|host| format!("{scheme}://{host}{port}")).collect()
 }
 
-/// Describes one route. `shadow` says why another route gets its requests.
+/// Describes one route. `shadow_reason` is set if the route is shadowed, and says by which route.
 pub(crate) fn describe_route(
     state: &State,
     entrances: &BTreeSet<Entrance>,
     route: &Route,
     source: &RouteSource,
-    shadow: Option<String>,
+    shadow_reason: Option<String>,
     now: Timestamp,
 ) -> v1::Route {
     let entrance = choose_entrance(entrances, route, source);
-    // The target port of each healthy task.
-    let mut ports = Vec::new();
+    let mut task_ports = Vec::new();
+    // True if no task is healthy, and a service of the route is scaled to zero until the next request.
     let mut asleep = false;
     if let RouteTarget::Tasks(backend) = &route.target {
-        let is_up = |task: &Task| {
-            task.node
-                .and_then(|node| state.node(node))
-                .is_some_and(|node| node.status.state != NodeState::Down)
-        };
-        let tasks = backend.pool.services.iter().flat_map(|id| state.tasks_of(ServiceId(*id)));
-        let tasks = tasks.filter(|task| {
-            task.is_wanted() && task.status.visible_state() == TaskState::Running && is_up(task)
-        });
-        ports.extend(tasks.map(|task| u32::from(backend.pool.port.choose(task.status.exposed_port))));
+        task_ports = list_healthy_task_ports(state, &backend.pool);
         let mut services = backend.pool.services.iter().filter_map(|id| state.service(ServiceId(*id)));
-        asleep = ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
+        asleep = task_ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
     }
-    let unusable = entrance.is_some() && (shadow.is_some() || matches!(route.target, RouteTarget::Broken(_)));
+    // True if a proxy listens for the route, but the route itself can serve no request.
+    let unusable =
+        entrance.is_some() && (shadow_reason.is_some() || matches!(route.target, RouteTarget::Broken(_)));
+    // Only the first problem that applies is shown.
     let problem = match &route.target {
         RouteTarget::Broken(reason) => reason.clone(),
         _ if entrance.is_none() => "no proxy has its port; see: wharf proxy show".to_owned(),
-        _ if unusable => shadow.unwrap_or_default(),
+        _ if unusable => shadow_reason.unwrap_or_default(),
+        // The console is served by controllers, so its route needs no tasks.
         RouteTarget::Tasks(_)
-            if ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
+            if task_ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
         {
             "no task is healthy".to_owned()
         }
@@ -180,14 +185,15 @@ pub(crate) fn describe_route(
         rule: source.router.rule_text.clone(),
         urls: entrance.map(|entrance| list_urls(state, entrance, source)).unwrap_or_default(),
         priority: source.router.priority,
+        // Without the suffix `@file` that a reference to a middleware may have.
         middlewares: source
             .router
             .middlewares
             .iter()
             .map(|name| split_reference(name).0.to_owned())
             .collect(),
-        tasks: u32::try_from(ports.len()).unwrap_or(u32::MAX),
-        ports: BTreeSet::from_iter(ports).into_iter().collect(),
+        tasks: u32::try_from(task_ports.len()).unwrap_or(u32::MAX),
+        ports: BTreeSet::from_iter(task_ports).into_iter().collect(),
         problem,
         unusable,
         asleep,
@@ -195,69 +201,107 @@ pub(crate) fn describe_route(
     }
 }
 
-/// Returns the certificates that the caller may see, also the certificates that were not requested yet.
+/// Returns, for each healthy task of a route's pool of services, the port to which the proxies forward.
+fn list_healthy_task_ports(state: &State, pool: &Pool) -> Vec<u32> {
+    let is_node_up = |task: &Task| {
+        task.node.and_then(|node| state.node(node)).is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    let tasks = pool.services.iter().flat_map(|id| state.tasks_of(ServiceId(*id)));
+    let healthy_tasks = tasks.filter(|task| {
+        task.is_wanted() && task.status.visible_state() == TaskState::Running && is_node_up(task)
+    });
+    healthy_tasks.map(|task| u32::from(pool.port.choose(task.status.exposed_port))).collect()
+}
+
+/// Returns the certificates that the caller may see, including those that routes need but that were not
+/// requested yet. A caller sees the certificates that the routes of readable stacks use. An admin also sees
+/// issued certificates that no route uses.
 pub(crate) fn list_certificates(
     state: &State,
     routing: &Routing,
     rights: &Rights,
     now: Timestamp,
 ) -> SiteCertificates {
+    // The certificates that routes need, by issuer and name, each with the stacks of these routes.
     let wanted = list_wanted(state, routing, now);
     let entrances = list_entrances(state, routing);
     let mut stacks_by_certificate = wanted.clone();
     for stored in state.site_certificates() {
         let stacks = stacks_by_certificate.entry((stored.issuer, stored.name.to_string())).or_default();
+        // Routes stop using an admin's certificate when it expires. It remains listed for their stacks until
+        // they have a trusted replacement.
         stacks.extend(list_deprived_stacks(state, &wanted, stored, now));
     }
     let mut certificates = Vec::new();
+    // The fallback certificate is internal: proxies present it for host names that have no certificate.
     for ((issuer, name), mut stacks) in
         stacks_by_certificate.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME)
     {
         stacks.retain(|stack| rights.allows(Action::Read, stack));
         let stored = state.site_certificate(issuer, &name);
-        let issued = stored.and_then(|stored| stored.issued.as_ref());
-        if stacks.is_empty() && (!rights.is_admin() || issued.is_none()) {
-            continue;
+        let is_issued = stored.is_some_and(|stored| stored.issued.is_some());
+        let is_visible = !stacks.is_empty() || (rights.is_admin() && is_issued);
+        if is_visible {
+            let stored = stored.map(|stored| &**stored);
+            certificates.push(describe_certificate(state, &entrances, issuer, name, stored, stacks, now));
         }
-        let is_renewed = issuer != Issuer::User && !stacks.is_empty();
-        let obstacle = if is_renewed && issuer == Issuer::Acme {
-            choose_challenge(state, &entrances, &name)
-                .err()
-                .or_else(|| check_renewal(state, stored?, now).err())
-        } else {
-            None
-        };
-        let problem =
-            obstacle.map(str::to_owned).or(stored.map(|stored| stored.problem.clone())).unwrap_or_default();
-        let condition = match issued {
-            Some(issued) if issued.expires <= now => "expired",
-            Some(_) if stacks.is_empty() => "unused",
-            Some(_) => "valid",
-            None if problem.is_empty() => "pending",
-            None => "failed",
-        };
-        certificates.push(v1::SiteCertificate {
-            issuer: match issuer {
-                Issuer::Acme => "acme",
-                Issuer::Cluster => "cluster",
-                Issuer::User => "user",
-            }
-            .to_owned(),
-            state: condition.to_owned(),
-            hosts: issued.map_or_else(|| vec![name.clone()], |issued| issued.names.clone()),
-            name,
-            expires_soon: !stacks.is_empty() && stored.is_some_and(|stored| expires_soon(stored, now)),
-            stacks: stacks.into_iter().collect(),
-            expires: issued.map(|issued| issued.expires.0),
-            renews: if is_renewed && obstacle.is_none() { stored.map(|stored| stored.due.0) } else { None },
-            problem,
-            fingerprint: issued.map(|issued| issued.fingerprint.clone()).unwrap_or_default(),
-        });
     }
     certificates.sort_by(|one, other| one.name.cmp(&other.name));
     SiteCertificates {
         certificates,
         authority: state.issuer_key(IssuerKey::AUTHORITY).map(|key| key.public.clone()).unwrap_or_default(),
+    }
+}
+
+/// Describes one certificate. `stored` is `None` before the first attempt to get the certificate. `stacks`
+/// are the stacks that use it, as far as the caller may read them.
+fn describe_certificate(
+    state: &State,
+    entrances: &BTreeSet<Entrance>,
+    issuer: Issuer,
+    name: String,
+    stored: Option<&SiteCertificate>,
+    stacks: BTreeSet<String>,
+    now: Timestamp,
+) -> v1::SiteCertificate {
+    let issued = stored.and_then(|stored| stored.issued.as_ref());
+    // The cluster renews the certificates that are in use, except those that an admin has added.
+    let needs_renewals = issuer != Issuer::User && !stacks.is_empty();
+    // Why the cluster cannot request the certificate from the ACME CA: no challenge is possible, or the
+    // renewal would replace a trusted certificate with an untrusted one.
+    let obstacle = if needs_renewals && issuer == Issuer::Acme {
+        match choose_challenge(state, entrances, &name) {
+            Err(reason) => Some(reason),
+            Ok(_) => stored.and_then(|stored| check_renewal(state, stored, now).err()),
+        }
+    } else {
+        None
+    };
+    let last_failure = stored.map(|stored| stored.problem.clone());
+    let problem = obstacle.map(str::to_owned).or(last_failure).unwrap_or_default();
+    let condition = match issued {
+        Some(issued) if issued.expires <= now => "expired",
+        Some(_) if stacks.is_empty() => "unused",
+        Some(_) => "valid",
+        None if problem.is_empty() => "pending",
+        None => "failed",
+    };
+    v1::SiteCertificate {
+        issuer: match issuer {
+            Issuer::Acme => "acme",
+            Issuer::Cluster => "cluster",
+            Issuer::User => "user",
+        }
+        .to_owned(),
+        state: condition.to_owned(),
+        hosts: issued.map_or_else(|| vec![name.clone()], |issued| issued.names.clone()),
+        name,
+        expires_soon: !stacks.is_empty() && stored.is_some_and(|stored| expires_soon(stored, now)),
+        stacks: stacks.into_iter().collect(),
+        expires: issued.map(|issued| issued.expires.0),
+        renews: if needs_renewals && obstacle.is_none() { stored.map(|stored| stored.due.0) } else { None },
+        problem,
+        fingerprint: issued.map(|issued| issued.fingerprint.clone()).unwrap_or_default(),
     }
 }
 
@@ -305,11 +349,13 @@ pub(crate) fn describe_proxy(
     } else if routing.table.routes.is_empty() {
         problems.push("there are no routes".to_owned());
     } else {
+        // If a service publishes a port of the proxy on this node, the proxy does not listen on that port.
         let owners = [options.http_port, options.https_port]
             .into_iter()
             .filter_map(|port| Some((port, routing.find_port_owner(port, node.id)?)));
         problems.extend(owners.map(|(port, service)| format!("{service} has port {port}")));
     }
+    // These problems matter only if the proxy should listen on some port.
     if !routing.list_ports(state, node).is_empty() {
         problems.extend(
             routing

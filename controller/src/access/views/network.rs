@@ -25,18 +25,20 @@ impl View for v1::Network {
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         self.services
             .retain(|member| rights.allows(Action::Read, find_owner_by_id(state, &member.service_id)));
+        // The ingress network carries the published ports of all stacks, so every user may see it.
         self.name == INGRESS_NETWORK || is_visible(state, rights, Subject::Network(&self.name))
     }
 }
 
 /// Converts a network, with its nodes and services.
 fn convert_network(state: &State, network: &model::Network) -> v1::Network {
-    // The subnet of each node is sent under the name `parts`.
+    // The protocol calls the subnets of the nodes `parts`.
     let parts = network.nodes.iter().map(|(id, subnet)| v1::NetworkPart {
         node_id: id.to_string(),
         node: state.node(*id).map(|node| node.name.clone()).unwrap_or_default(),
         subnet: subnet.to_string(),
     });
+    // A service keeps its virtual IP after it has left the network, for a rollback. It is not listed then.
     let services = network.services.iter().filter_map(|(id, address)| {
         let service = state.service(*id).filter(|service| state.is_in_network(service, &network.name))?;
         let service_id = id.to_string();

@@ -5,7 +5,7 @@ use crate::core::Core;
 use wharf_cluster::{access::Rights, model, peer_paths::find_remedy, state::State};
 use wharf_proto::v1;
 
-/// Number of other nodes that a message names.
+/// Largest number of unreachable nodes that a message names.
 const NAMED_NODES: usize = 3;
 
 impl View for v1::Node {
@@ -26,6 +26,7 @@ impl View for v1::Node {
         })
     }
 
+    /// Every user sees all nodes. Only the host directories of slots of unreadable services are removed.
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         self.directories.retain(|directory| may_read_service(state, rights, &directory.slot));
         true
@@ -81,22 +82,25 @@ fn explain_node(state: &State, node: &model::Node) -> String {
     explain_unreached_nodes(state, node)
 }
 
-/// Names the nodes whose containers a node does not reach; empty if there are none. Both ends of a broken
-/// path report it. Only the end with more such paths gets the message, because the cause is probably there.
+/// Names the nodes whose containers `node` does not reach; empty if there are none.
+///
+/// Both ends of a broken path may report it. The cause is probably at the end with more broken paths, so only
+/// that end gets the message, or both ends if they have equally many.
 fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
-    let own = &node.description.unreached_nodes;
-    let unreached = own.iter().filter_map(|id| state.node(*id)).filter(|other| {
-        // A node whose network is damaged answers no checks, and reports the true cause itself.
+    let unreached_ids = &node.description.unreached_nodes;
+    let unreached = unreached_ids.iter().filter_map(|id| state.node(*id)).filter(|other| {
+        // A node that is down or reports trouble is left out, because its own message names the true cause.
         other.status.state == model::NodeState::Ready
             && other.description.trouble.is_empty()
-            && other.description.unreached_nodes.len() <= own.len()
+            && other.description.unreached_nodes.len() <= unreached_ids.len()
     });
     let mut unreached: Vec<_> = unreached.collect();
     unreached.sort_by_key(|other| other.name.as_str());
     let Some(first) = unreached.first() else { return String::new() };
     let names: Vec<&str> = unreached.iter().take(NAMED_NODES).map(|other| other.name.as_str()).collect();
     let others = if unreached.len() > NAMED_NODES { " and others" } else { "" };
-    // A closed port breaks the checks of both ends.
+    // A closed port between two nodes breaks the checks in both directions. So if the other node reaches all
+    // nodes, the ports are open, and the advice is about its packet filter instead.
     let remedy = if first.description.unreached_nodes.is_empty() {
         format!(
             "the firewall of {} must accept forwarded packets and pings from the interfaces vx*",

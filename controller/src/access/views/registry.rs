@@ -11,6 +11,7 @@ impl View for v1::Registry {
         selected.map(|registry| (SortKey::from_name(&registry.host), convert_registry(registry)))
     }
 
+    /// Every user sees all registries, but only admins see the user name of a login.
     fn restrict(&mut self, _: &State, _: &Rights) -> bool {
         self.user.clear();
         true
@@ -24,6 +25,7 @@ impl View for v1::Registry {
 
 /// Converts the settings of a registry, without the password.
 pub(crate) fn convert_registry(registry: &model::Registry) -> v1::Registry {
+    // A replicated registry has a primary and standbys. For other registries, these fields stay empty.
     let roles = registry.roles.clone().unwrap_or_default();
     v1::Registry {
         host: registry.host.to_string(),

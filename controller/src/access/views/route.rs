@@ -1,5 +1,6 @@
-//! Routes and their certificates, as clients read them. Both come from the lists of `ProxyApi`, which apply
-//! the user's rights themselves, because the text of a problem also depends on these.
+//! Routes and their certificates, as clients read them. Both come from the functions in `listings`, which
+//! apply the user's rights themselves, because the text of a problem also depends on these rights. So
+//! `restrict` has nothing left to do here.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +46,8 @@ impl View for v1::SiteCertificate {
     }
 }
 
-/// Returns the objects with the selected names. Objects with equal keys are numbered, so that none replaces
-/// another.
+/// Returns the objects with the selected names, each with a unique sort key. Objects with the same key are
+/// numbered 0, 1, …, because callers collect them into a map, where one would replace the other.
 fn select_by_name<T: Described>(filter: &Filter, listed: Vec<T>) -> Vec<(SortKey, T)> {
     let mut counts = BTreeMap::<String, u64>::new();
     let add_key = |object: T| {

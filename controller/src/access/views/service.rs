@@ -1,9 +1,9 @@
 //! Services, as clients read them (`wharf get services`, `docker service ls`).
 //!
 //! Besides the stored spec, the message contains derived values: the numbers of tasks (`count_tasks`), why
-//! the service waits or cannot be placed, and the state of its rollout and of its runs. A *run* (`Execution`
-//! in the state) is one execution of a job that has a schedule or parameters. A version is *unplaced* if the
-//! scheduler finds no node for its tasks.
+//! its tasks have no node (`describe_placement`), what it waits for (`describe_wait`), and the state of its
+//! rollout and of its runs. A *run* (`Execution` in the state) is one execution of a job that has a schedule
+//! or parameters. A template version is *unplaced* if the scheduler finds no node for its tasks.
 
 use std::{
     cmp::Reverse,
@@ -27,7 +27,7 @@ use wharf_cluster::{
     image_updates::{Assessment, assess, find_policy},
     model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
     orchestrator::find_unreplaced_tasks,
-    scheduler::explain_no_eligible_node,
+    scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
     timetable::Timetable,
 };
@@ -41,6 +41,7 @@ impl View for v1::Service {
             None => state.services().collect(),
         };
         services.retain(|service| filter.selects_service(service));
+        // The number of tasks estimates the work, and so decides whether several threads are used.
         map_in_parallel(state.task_count(), &services, |service| select_service(filter, state, service))
             .into_iter()
             .flatten()
@@ -80,9 +81,9 @@ impl View for v1::Service {
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. } => add_service_of(*id, state, affected),
             Event::TaskReported { report } => add_service_of(report.task, state, affected),
-            // The service of a removed task is unknown. It matters only for jobs, which count their completed
-            // tasks. A run (the service of a single container, as of `wharf run`) keeps its only task until
-            // it is removed itself.
+            // The task is gone from the state, so its service is unknown. A removal changes only jobs, which
+            // count their completed tasks, so all jobs are added. The service of a single container, as of
+            // `wharf run` (`spec.run`), is left out: it keeps its only task until it is removed itself.
             Event::TaskRemoved { .. } => {
                 let jobs = state.services().filter(|service| service.spec.mode.is_job());
                 affected
@@ -97,12 +98,14 @@ impl View for v1::Service {
             | Event::NodeStateChanged { .. }
             | Event::AvailabilityChanged { .. }
             | Event::NodeLabelled { .. } => affected.everything = true,
+            // These settings decide which services have a policy for automatic image updates.
             Event::ImageLabelsSet { .. } => affected.everything = true,
             _ => {}
         }
     }
 }
 
+/// Adds the service of a task, if the task still exists.
 fn add_service_of(task: TaskId, state: &State, affected: &mut Affected) {
     if let Some(task) = state.task(task) {
         add_service(task.service, state, affected);
@@ -128,6 +131,7 @@ fn select_service(
     }
     let mut view =
         if filter.is_brief { brief::convert_service(service) } else { convert_service(state, service) };
+    // A request without names lists services, and so does not ask for a specific container.
     if filter.names.is_empty() {
         omit_request(&mut view);
     }
@@ -136,18 +140,24 @@ fn select_service(
 
 /// Masks the values that may be secret. `shows_hashes` keeps the labels that contain password hashes.
 fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
-    service.runs.iter_mut().flat_map(|run| run.values.values_mut()).for_each(|value| MASK.clone_into(value));
-    let mut current = None;
+    // The values of the parameters with which the runs were started.
+    for value in service.runs.iter_mut().flat_map(|run| run.values.values_mut()) {
+        MASK.clone_into(value);
+    }
+    let mut current_template = None;
     if let Some(spec) = &mut service.spec {
+        // `posted` holds the settings as a client of Docker's API wrote them (JSON).
         spec.posted = redact_written_settings(&spec.posted);
         if !shows_hashes {
             mask_password_labels(&mut spec.labels);
         }
-        current = spec.template.as_mut();
+        current_template = spec.template.as_mut();
     }
-    let earlier = service.history.iter_mut().filter_map(|version| version.template.as_mut());
-    let containers = earlier.chain(current).filter_map(|template| template.container.as_mut());
-    containers.for_each(|container| redact_container(container, shows_hashes));
+    let stored_templates = service.history.iter_mut().filter_map(|version| version.template.as_mut());
+    let templates = stored_templates.chain(current_template);
+    for container in templates.filter_map(|template| template.container.as_mut()) {
+        redact_container(container, shows_hashes);
+    }
 }
 
 /// Numbers of a service's tasks.
@@ -161,7 +171,7 @@ pub(crate) struct TaskCounts {
     pub desired: u32,
     /// Slots of a job that have completed. 0 for other services.
     pub completed: u32,
-    /// Slots that need no other task, because theirs has completed and is not started again. Equal to
+    /// Slots that need no further task, because their task has completed and is not started again. Equal to
     /// `completed` for a job.
     pub finished: u32,
     /// Running tasks that match the current specification.
@@ -174,9 +184,11 @@ pub(crate) struct TaskCounts {
 #[must_use]
 pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts {
     let mut counts = TaskCounts::default();
-    let mut completed: BTreeSet<Slot> = list_skipped_slots(state, service).into_iter().collect();
-    let current = CurrentTasks::new(state, service);
-    // A global service keeps its tasks on lost nodes, but nobody knows whether they run.
+    // If a rollback has skipped the run of a job's slot, that slot is regarded as completed.
+    let mut completed_slots: BTreeSet<Slot> = list_skipped_slots(state, service).into_iter().collect();
+    let current_tasks = CurrentTasks::new(state, service);
+    // A global service keeps its tasks on nodes that are down or removed. Nobody knows whether these tasks
+    // run, so they are neither counted as running nor as desired.
     let is_on_lost_node = |task: &model::Task| {
         let find_node = || task.node.and_then(|node| state.node(node));
         matches!(task.slot, Slot::Node(_))
@@ -187,95 +199,140 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
             .and_then(|node| state.node(node))
             .is_some_and(|node| node.status.state == NodeState::Unknown)
     };
-    // Of a job with a schedule or with parameters, only the executions that have not ended count.
+    // A job with runs keeps the tasks of earlier runs. Only the tasks of its active runs are counted.
     let has_runs = service.spec.has_runs();
-    let runs =
+    let active_runs =
         Vec::from_iter(service.executions.iter().filter(|run| !run.has_ended() && run.first_task.is_some()));
-    let is_counted = |task: &model::Task| !has_runs || runs.iter().any(|run| run.has_begun_for(task));
+    let is_counted = |task: &model::Task| !has_runs || active_runs.iter().any(|run| run.has_begun_for(task));
     let counted_tasks = || state.tasks_of(service.id).filter(|task| is_counted(task));
     for task in counted_tasks() {
-        let state = task.status.visible_state();
-        if state == TaskState::Complete && (has_runs || current.is_equivalent_version(task.template_version))
+        let task_state = task.status.visible_state();
+        // Without runs, a completion is valid only for the template that the task has used.
+        if task_state == TaskState::Complete
+            && (has_runs || current_tasks.is_equivalent_version(task.template_version))
         {
-            completed.insert(task.slot);
+            completed_slots.insert(task.slot);
         }
-        if state == TaskState::Running && task.is_wanted() && !is_on_lost_node(task) {
+        if task_state == TaskState::Running && task.is_wanted() && !is_on_lost_node(task) {
             counts.running += 1;
             counts.unconfirmed += u32::from(is_unconfirmed(task));
             *counts.by_template.entry(task.template_version).or_insert(0) += 1;
-            counts.up_to_date += u32::from(current.contains(task));
+            counts.up_to_date += u32::from(current_tasks.contains(task));
         }
     }
-    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let to_u32 = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    // With this restart policy, a completed task is always replaced, so no slot is ever finished.
     let always_restarts = service.spec.template.restart.condition == RestartCondition::Any;
     if service.spec.mode.is_job() {
-        counts.completed = count(completed.len());
+        counts.completed = to_u32(completed_slots.len());
         counts.finished = counts.completed;
     } else if !always_restarts {
         let has_successor = |slot: &Slot| state.slot_tasks(service.id, *slot).any(|task| task.is_wanted());
-        counts.finished = count(completed.iter().filter(|slot| !has_successor(slot)).count());
+        counts.finished = to_u32(completed_slots.iter().filter(|slot| !has_successor(slot)).count());
     }
     counts.desired = match service.spec.mode {
         _ if service.removing => 0,
-        _ if has_runs => count(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
+        // Between its runs, such a job needs no tasks.
+        _ if has_runs => to_u32(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
         Mode::Replicated { replicas } => replicas,
         Mode::ReplicatedJob { completions, .. } => completions,
         Mode::Global => {
             // A node that is cordoned or has a full disk gets no new task, but keeps its task.
             let kept = state.tasks_of(service.id).filter(|task| task.is_wanted() && !is_on_lost_node(task));
             let slots = find_eligible_slots(state, service).chain(kept.map(|task| task.slot));
-            count(slots.collect::<BTreeSet<_>>().len())
+            to_u32(slots.collect::<BTreeSet<_>>().len())
         }
         Mode::GlobalJob => {
             // Slots that have completed count even if their nodes may no longer run the job.
-            count(find_eligible_slots(state, service).chain(completed).collect::<BTreeSet<_>>().len())
+            to_u32(find_eligible_slots(state, service).chain(completed_slots).collect::<BTreeSet<_>>().len())
         }
     };
     counts
+}
+
+/// Why tasks of a service have no node.
+struct Placement {
+    /// Reasons why tasks have no node, by template version.
+    unplaced: BTreeMap<u64, String>,
+    /// True if the reason in `unplaced` for the current template is only the wait for a dependency.
+    awaits_dependency: bool,
+    /// True if no node meets the placement rules, so that a user must change the service or a node.
+    is_unplaceable: bool,
+}
+
+/// Combines two sources: the reasons that the scheduler has recorded for tasks without a node
+/// (`service.unplaced`), and `no_eligible_node`, which is set if no node can get a task of a global service.
+fn describe_placement(
+    state: &State,
+    service: &model::Service,
+    no_eligible_node: Option<&NoEligibleNode>,
+) -> Placement {
+    let current_version = service.template_version;
+    let mut unplaced: BTreeMap<u64, String> =
+        service.unplaced.iter().map(|(version, reason)| (*version, reason.to_string())).collect();
+    // `service.waits` lists the unplaced versions whose tasks only wait for a dependency.
+    let awaits_dependency = service.waits.contains(&current_version);
+    match no_eligible_node {
+        // A suitable node may become available, so `describe_wait` reports this as a wait.
+        Some(cause) if cause.is_temporary => Placement { unplaced, awaits_dependency, is_unplaceable: false },
+        Some(cause) => {
+            unplaced.insert(current_version, cause.reason.to_string());
+            Placement { unplaced, awaits_dependency: false, is_unplaceable: true }
+        }
+        None => {
+            let is_unplaceable =
+                unplaced.contains_key(&current_version) && !has_matching_node(state, service);
+            Placement { unplaced, awaits_dependency, is_unplaceable }
+        }
+    }
+}
+
+/// Returns what a service waits for. The first of these that applies is returned:
+///
+/// 1. a service on which it depends
+/// 2. for a global service, a suitable node that is unavailable at present
+/// 3. a user's decision about a task whose node is down, and whose restart policy allows no second start
+/// 4. a node for the tasks of a previous template version
+fn describe_wait(
+    state: &State,
+    service: &model::Service,
+    no_eligible_node: Option<&NoEligibleNode>,
+    has_too_few_tasks: bool,
+) -> Option<String> {
+    if let Some(dependency) = find_unmet_dependency(state, service) {
+        return Some(dependency);
+    }
+    if let Some(cause) = no_eligible_node
+        && cause.is_temporary
+    {
+        return Some(format!("waiting for a node: {}", cause.reason));
+    }
+    if has_too_few_tasks {
+        let mut lost_tasks = state.tasks_of(service.id).filter(|task| task.is_recoverable());
+        if let Some(decision) = lost_tasks.find_map(|task| state.explain_interruption(task)) {
+            return Some(decision);
+        }
+    }
+    // During a canary or a held update, slots still get tasks of the previous version, so that version can
+    // lack a node too. If the current version lacks one, `unplaced` already explains the problem.
+    if service.unplaced.contains_key(&service.template_version) {
+        return None;
+    }
+    let (version, reason) = service.unplaced.iter().find(|(version, _)| !service.waits.contains(version))?;
+    Some(format!("waiting for a node for version {version}: {reason}"))
 }
 
 /// Converts a service, with the numbers of its tasks.
 #[must_use]
 pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
     let counts = count_tasks(state, service);
-    // The reason why no node runs a global service. It is temporary if a suitable node may become available.
-    let missing_node = explain_no_eligible_node(state, service);
-    let mut unplaced: BTreeMap<u64, String> =
-        service.unplaced.iter().map(|(version, reason)| (*version, reason.to_string())).collect();
-    if let Some(missing_node) = missing_node.as_ref().filter(|missing_node| !missing_node.is_temporary) {
-        unplaced.insert(service.template_version, missing_node.reason.to_string());
-    }
-    let awaits_dependency = service.waits.contains(&service.template_version)
-        && missing_node.as_ref().is_none_or(|missing_node| missing_node.is_temporary);
-    let describe_wait_for_node = || {
-        let missing_node = missing_node.as_ref().filter(|missing_node| missing_node.is_temporary)?;
-        Some(format!("waiting for a node: {}", missing_node.reason))
-    };
-    let is_unplaceable = match &missing_node {
-        Some(missing_node) => !missing_node.is_temporary,
-        None => {
-            service.unplaced.contains_key(&service.template_version) && !has_matching_node(state, service)
-        }
-    };
+    // Set only for a global service that has no task, and for which no node is eligible.
+    let no_eligible_node = explain_no_eligible_node(state, service);
+    let Placement { unplaced, awaits_dependency, is_unplaceable } =
+        describe_placement(state, service, no_eligible_node.as_ref());
     let has_too_few_tasks = counts.running.max(counts.completed) < counts.desired;
     // Failed tasks that are not replaced, because the restart policy allows no other attempt.
     let given_up = if has_too_few_tasks { find_unreplaced_tasks(state, service) } else { Vec::new() };
-    let describe_lost_attempt = || {
-        if !has_too_few_tasks {
-            return None;
-        }
-        let tasks = state.tasks_of(service.id);
-        tasks.filter(|task| task.is_recoverable()).find_map(|task| state.explain_interruption(task))
-    };
-    // During a canary or a held update, slots still get tasks of the previous version.
-    let describe_previous_without_node = || {
-        if service.unplaced.contains_key(&service.template_version) {
-            return None;
-        }
-        let mut reasons = service.unplaced.iter();
-        let (version, reason) = reasons.find(|(version, _)| !service.waits.contains(version))?;
-        Some(format!("waiting for a node for version {version}: {reason}"))
-    };
     let versions = service.templates.iter().map(|(version, template)| v1::TemplateVersion {
         version: *version,
         created: template.created.0,
@@ -302,10 +359,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         desired: counts.desired,
         completed: counts.completed,
         up_to_date: counts.up_to_date,
-        waiting: find_unmet_dependency(state, service)
-            .or_else(describe_wait_for_node)
-            .or_else(describe_lost_attempt)
-            .or_else(describe_previous_without_node)
+        waiting: describe_wait(state, service, no_eligible_node.as_ref(), has_too_few_tasks)
             .unwrap_or_default(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
         finished: counts.finished,
@@ -332,6 +386,7 @@ fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {
     v1::Scaling { changes: changes.collect(), obstacle, awake_reason: history.awake_reason.clone() }
 }
 
+/// Describes the automatic updates of the service's image, if the service has a policy for them.
 fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::ImageUpdate> {
     let policy = Some((&find_policy(state, &service.spec)?).into());
     let Assessment { stage, image, message, remedy, since } =
@@ -356,10 +411,12 @@ fn find_next_run(service: &model::Service) -> Option<Timestamp> {
     Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
 }
 
+/// Converts the runs of a job, each with the id of its newest task, whose log explains the result.
 fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun> {
     if service.executions.is_empty() {
         return Vec::new();
     }
+    // The newest task of each run, by the number of the run.
     let mut last_tasks: BTreeMap<u64, &model::Task> = BTreeMap::new();
     for task in state.tasks_of(service.id).map(|task| &**task) {
         let Some(execution) = service.find_execution(task) else { continue };
@@ -370,6 +427,7 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
     }
     let convert = |execution: &model::Execution| {
         let last_task = last_tasks.get(&execution.number).copied();
+        // `is_recoverable` means that the task was lost with its node, and is kept if the node returns.
         let lost_node = last_task
             .filter(|task| !execution.has_ended() && task.is_recoverable())
             .and_then(|task| task.node);
@@ -387,6 +445,7 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
             },
             last_task: Some(last_task.map(|task| task.id.to_string()).unwrap_or_default()),
             task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
+            // True if the run has failed because of its node, and not because of its own program.
             interrupted: execution.state == model::ExecutionState::Failed
                 && last_task.is_some_and(|task| {
                     task.status.node_trouble
@@ -398,8 +457,8 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
     service.executions.iter().map(convert).collect()
 }
 
-/// Returns whether a node meets the placement rules of a service, or may join later because there is none
-/// yet.
+/// Returns whether a node meets the placement rules of a service. A cluster without any node also yields
+/// true, because a matching node may still join.
 fn has_matching_node(state: &State, service: &model::Service) -> bool {
     // Slot 1 stands for all slots: their tasks have the same rules.
     let candidate =
@@ -420,6 +479,7 @@ fn omit_request(service: &mut v1::Service) {
 
 /// Returns the dependency for which a service waits before its tasks start or its update continues.
 fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<String> {
+    // Once a task of the current template has a node, the service has passed its dependencies.
     let mut tasks = state.tasks_of(service.id);
     let is_current = |version| service.has_equivalent_templates(version, service.template_version);
     let has_started = tasks.any(|task| task.node.is_some() && is_current(task.template_version));

@@ -14,6 +14,7 @@ use wharf_proto::v1;
 
 impl View for v1::Source {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        // A source has the name of its main stack. `source.stacks` also contains its previews.
         let has_stack = |source: &model::Source| {
             filter.stack.is_empty()
                 || *filter.stack == *source.name
@@ -28,7 +29,8 @@ impl View for v1::Source {
         self.stacks.retain(|stack| rights.allows(Action::Read, &stack.name));
         self.former_previews.retain(|former| rights.allows(Action::Read, &former.name));
         for stack in self.stacks.iter_mut().filter(|stack| !rights.allows(Action::ReadValues, &stack.name)) {
-            // Warnings, and the further lines of a message, can quote files and the output of builds.
+            // A deployment's list of changes with its warnings, and its message from the second line on, can
+            // quote files and the output of builds. These may contain secrets, so they are removed.
             for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
                 deployment.changes.clear();
                 deployment
@@ -54,7 +56,7 @@ impl View for v1::Source {
 
 /// Converts a source, without its secrets.
 fn convert_source(state: &State, source: &model::Source) -> v1::Source {
-    // The name of the main stack is the beginning of all others, so it comes first.
+    // The name of the main stack is a prefix of the names of its previews, so the sorted map yields it first.
     let stacks = source.stacks.iter().map(|(name, stack)| v1::SourceStack {
         name: name.to_string(),
         is_preview: *name != source.name,
@@ -62,6 +64,7 @@ fn convert_source(state: &State, source: &model::Source) -> v1::Source {
         running: stack.running.as_deref().map(Into::into),
         changes_by_hand: list_changes_by_hand(state, name, stack),
     });
+    // Removed previews are listed only while their volumes are kept.
     let former_previews = source.former_previews.iter().filter_map(|(name, former)| match former {
         FormerPreview::Kept(removed) => {
             Some(v1::FormerPreview { name: name.to_string(), removed: removed.0 })

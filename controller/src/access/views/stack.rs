@@ -13,6 +13,7 @@ use wharf_proto::v1;
 
 impl View for v1::Stack {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        // A stack is its own owner, so both arguments are its name.
         let is_selected = |name: &str| filter.selects_stack(Some(name), || name) && filter.selects_name(name);
         let declared = state.stacks().filter(move |stack| is_selected(&stack.name));
         declared
@@ -23,7 +24,9 @@ impl View for v1::Stack {
 
     fn restrict(&mut self, _: &State, rights: &Rights) -> bool {
         if !rights.allows(Action::ReadValues, &self.name) {
-            self.volumes.values_mut().for_each(v1::VolumeSpec::mask_passwords);
+            for volume in self.volumes.values_mut() {
+                volume.mask_passwords();
+            }
         }
         rights.allows(Action::Read, &self.name)
     }
@@ -42,10 +45,12 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
     for service in state.services_of(&stack.name) {
         let counts = count_tasks(state, service);
         view.services.push(service.name.to_string());
-        // `desired` is the number of completions for a job, so only its completed slots count. For other
-        // services, slots whose task has completed and is not started again (`finished`) count as running, so
-        // that `running` reaches `desired`. A run counts from its start, because it is only desired until its
-        // end.
+        // `running` should equal `desired` if all is well, so it counts whatever `desired` means for the
+        // service:
+        // * A job that runs once desires completions, so its completed slots are counted.
+        // * Other services count their running tasks, and the slots whose task has completed and is not
+        //   started again (`finished`). This includes jobs with a schedule or parameters (`has_runs`), whose
+        //   tasks are desired only until their run ends.
         let counts_completions = service.spec.mode.is_job() && !service.spec.has_runs();
         view.running += if counts_completions { counts.completed } else { counts.running + counts.finished };
         view.desired += counts.desired;
@@ -58,6 +63,7 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
 /// `docker compose`.
 fn list_undeclared_stacks(state: &State) -> impl Iterator<Item = v1::Stack> + use<> {
     let mut stacks: BTreeMap<String, v1::Stack> = BTreeMap::new();
+    // Each single container is a service in the built-in `RUN_STACK`. Its labels can name another owner.
     for service in state.services_of(RUN_STACK) {
         let owner = find_service_owner(&service.name, &service.spec);
         if owner == RUN_STACK || state.stack(owner).is_some() {

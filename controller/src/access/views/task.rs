@@ -1,4 +1,7 @@
 //! Tasks, as clients read them, with a message that explains why a task waits or has ended.
+//!
+//! A task is *recoverable* (`Task::is_recoverable`) if it was lost with its node, but can be kept if that
+//! node returns.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -19,6 +22,8 @@ use wharf_proto::v1;
 
 impl View for v1::Task {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        // Only the tasks that the request can select are visited: those with its ids, or those of its
+        // services.
         let tasks: Box<dyn Iterator<Item = _>> = match (filter.parse_ids(), &filter.service) {
             (Some(ids), _) => Box::new(ids.into_iter().filter_map(|id| state.task(id))),
             (None, Some(name)) => {
@@ -39,12 +44,15 @@ impl View for v1::Task {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let stack = find_owner_by_id(state, &self.service_id);
+        // Only `listed`, the container's settings for `docker ps`, can contain secret values.
         if let Some(listed) = &mut self.listed
             && !rights.allows(Action::ReadValues, stack)
         {
             let shows_hashes = rights.allows_password_labels(stack);
             listed.posted = redact_written_settings(&listed.posted);
-            listed.spec.iter_mut().for_each(|container| redact_container(container, shows_hashes));
+            if let Some(container) = &mut listed.spec {
+                redact_container(container, shows_hashes);
+            }
         }
         rights.allows(Action::Read, stack)
     }
@@ -87,9 +95,11 @@ impl View for v1::Task {
     }
 }
 
-/// Adds a task and the other tasks of its slot: when a newer task replaces an ended one, the ended one
-/// disappears from the selected objects, unless the request includes old tasks. If the task was removed, the
-/// others are unaffected, because the newest tasks of a slot are kept.
+/// Adds a task and the other tasks of its slot, because a change of one task can hide another: an ended task
+/// is no longer listed once a newer task replaces it (see `is_current`).
+///
+/// For a removed task, only its own id is added. That suffices, because the newest tasks of a slot are not
+/// removed, so no older task becomes visible again.
 fn add_slot(id: TaskId, state: &State, affected: &mut Affected) {
     affected.ids.insert(id.0);
     if let Some(task) = state.task(id) {
@@ -97,6 +107,8 @@ fn add_slot(id: TaskId, state: &State, affected: &mut Affected) {
     }
 }
 
+/// Converts a task if the filter selects it. A task that is requested by its id is returned even if it is
+/// old. A name is shared by all tasks of a slot, so it selects only those that a list would show.
 fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(SortKey, v1::Task)> {
     let service = state.service(task.service).filter(|service| filter.selects_service(service))?;
     if !filter.node.is_empty() && !filter.selects_node(state.node(task.node?)?) {
@@ -125,10 +137,10 @@ fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(So
 /// Returns whether a task represents the current state of its slot: it is active, or it ended by itself and
 /// no newer task has replaced it.
 fn is_current(state: &State, task: &model::Task) -> bool {
-    let newest = || state.slot_tasks(task.service, task.slot).last().is_none_or(|last| last.id == task.id);
+    let is_newest = || state.slot_tasks(task.service, task.slot).last().is_none_or(|last| last.id == task.id);
     match task.status.state {
         TaskState::Shutdown => false,
-        state if state.is_final() => newest(),
+        task_state if task_state.is_final() => is_newest(),
         _ => true,
     }
 }
@@ -163,8 +175,7 @@ pub fn summarize_task(state: &State, task: &model::Task) -> v1::Task {
     }
 }
 
-/// Converts a task. If its status has no message and it is not running, the message contains the reason: that
-/// of the scheduler, the task for which it waits, or the end of the previous task in its slot.
+/// Converts a task with all its fields. `explain_state` chooses its message.
 #[must_use]
 pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
     let service = state.service(task.service);
@@ -194,14 +205,15 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
     }
 }
 
-/// Returns the networks of a standalone container, which clients need also while it does not run.
+/// Returns the networks of a standalone container, which clients need even while it does not run. The result
+/// is empty for other tasks, which have no `lifecycle`.
 fn convert_networks(state: &State, task: &model::Task) -> BTreeMap<String, v1::NetworkUse> {
     let template = state.template_of(task).filter(|template| template.container.lifecycle.is_some());
     let Some(container) = template.map(|template| &template.container) else { return BTreeMap::new() };
     let network_use = |name: &str| {
         let mut used = container.networks.get(name).cloned().unwrap_or_default();
-        // The task has joined this network after its creation, with names of its own. (`None` would mean that
-        // it has left the network.)
+        // `connections` has the networks that the task has joined since its creation (`Some`, with its
+        // aliases there) or has left (`None`).
         if let Some(Some(aliases)) = task.connections.get(name) {
             used.aliases.clone_from(aliases);
         }
@@ -219,6 +231,7 @@ fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> 
     }
     let Some(template) = state.template_of(task) else { return Vec::new() };
     let networks = task.network_names(&template.container).filter_map(|name| state.network(name));
+    // The task's status identifies networks by their VXLAN id.
     let address = |network: &std::sync::Arc<model::Network>| {
         let (_, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
         Some(v1::TaskAddress { network: network.name.to_string(), address: address.to_string() })
@@ -226,18 +239,26 @@ fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> 
     networks.filter_map(address).collect()
 }
 
-/// Returns why the task was stopped and the message in its status, or else the reason why the task does not
-/// run yet.
+/// Returns the message of a task. The first of these that applies is returned:
+///
+/// 1. why the task still lacks a CSI volume
+/// 2. why it was stopped and what its node has reported, followed by what a user must decide if the task was
+///    interrupted and may not start again
+/// 3. that its node is down
+/// 4. why the scheduler finds no node for it
+/// 5. the other task for which it waits
+/// 6. the failure of the previous task in its slot, until this task runs
 fn explain_state(state: &State, task: &model::Task) -> String {
     if let Some(reason) = wharf_cluster::csi::explain_task(state, task) {
         return reason;
     }
-    let explained = state.explain_end(task, &task.status.message);
+    let end_message = state.explain_end(task, &task.status.message);
     match state.explain_interruption(task) {
-        Some(decision) if explained.is_empty() || task.is_recoverable() => return decision,
-        Some(decision) => return format!("{explained}; {decision}"),
-        None if explained.is_empty() => {}
-        None => return explained,
+        // For a task whose node is down, the decision alone describes the present situation.
+        Some(decision) if end_message.is_empty() || task.is_recoverable() => return decision,
+        Some(decision) => return format!("{end_message}; {decision}"),
+        None if end_message.is_empty() => {}
+        None => return end_message,
     }
     if let Some(node) = task.node
         && task.is_recoverable()

@@ -1,5 +1,7 @@
 //! Rules for non-admin users that the views of several kinds share: which stack owns an object, and which
 //! values are masked for users without the permission `ReadValues`.
+//!
+//! An object whose stack is unknown is attributed to `RUN_STACK`, the built-in stack of single containers.
 
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -28,7 +30,8 @@ pub(super) fn find_owner_by_id<'a>(state: &'a State, id: &str) -> &'a str {
     service.map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec))
 }
 
-/// Returns whether the user may read the service or slot with this full name.
+/// Returns whether the user may read the service or slot with this full name, such as `shop/web` or
+/// `shop/web.1`. If no service has exactly this name, the stack before the slash decides.
 pub(super) fn may_read_service(state: &State, rights: &Rights, name: &str) -> bool {
     let stack = match name.parse().ok().and_then(|name| state.service_named(&name)) {
         Some(service) => find_service_owner(&service.name, &service.spec),
@@ -37,11 +40,13 @@ pub(super) fn may_read_service(state: &State, rights: &Rights, name: &str) -> bo
     rights.allows(Action::Read, stack)
 }
 
+/// Masks the labels that contain password hashes.
 pub(super) fn mask_password_labels(labels: &mut BTreeMap<String, String>) {
-    labels
-        .iter_mut()
-        .filter(|(label, _)| is_password_label(label))
-        .for_each(|(_, value)| MASK.clone_into(value));
+    for (label, value) in labels {
+        if is_password_label(label) {
+            MASK.clone_into(value);
+        }
+    }
 }
 
 /// Masks the environment variables, and the secrets among the logging options and in the Docker request that
@@ -54,8 +59,13 @@ pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: 
         container.hooks.iter_mut().flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop));
     let variables =
         hooks.flat_map(|hook| hook.environment.values_mut()).chain(container.environment.values_mut());
-    variables.for_each(|value| MASK.clone_into(value));
-    container.logging.iter_mut().for_each(|logging| mask_volume_options(&mut logging.options));
+    for value in variables {
+        MASK.clone_into(value);
+    }
+    if let Some(logging) = &mut container.logging {
+        // The function for the options of volumes also serves for those of a logging driver.
+        mask_volume_options(&mut logging.options);
+    }
     if let Some(lifecycle) = &mut container.lifecycle {
         lifecycle.request = redact_request(&lifecycle.request, shows_hashes).into();
     }

@@ -30,8 +30,10 @@ impl View for v1::Volume {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let subject = Subject::Volume(&self.name);
-        if !shows_values(state, rights, subject) {
-            self.spec.iter_mut().for_each(v1::VolumeSpec::mask_passwords);
+        if !shows_values(state, rights, subject)
+            && let Some(spec) = &mut self.spec
+        {
+            spec.mask_passwords();
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
         is_visible(state, rights, subject)
@@ -47,9 +49,11 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         node: node.name.clone(),
         state: node.status.state.to_string(),
     });
+    // The nodes to which a CSI volume is attached are homes too.
     let attachments =
         volume.csi.iter().flat_map(|csi| &csi.attachments).filter(|(_, attachment)| attachment.is_active());
     let attached = attachments.map(|(id, attachment)| (id, attachment.node_name.as_str()));
+    // The volume records the name of each node, so that a node that was removed can still be named.
     let homes = volume.nodes.iter().map(|(id, name)| (id, &**name)).chain(attached).map(|(id, name)| {
         let node = state.node(*id);
         v1::VolumeHome {
@@ -81,7 +85,8 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
 /// the services that use the volume.
 pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volume {
     let backups_declared = state.active_backup_policy(volume).is_some();
-    // A failed backup is hidden once the stack with its settings is removed, because it cannot be retried.
+    // The settings of backups end when the stack that declares them is removed. A failed backup cannot be
+    // retried then, so it is hidden.
     let have_backups_ended = volume.spec.backup.is_some() && !backups_declared;
     let failure = if have_backups_ended { None } else { volume.backups.failure.as_ref() };
     v1::Volume {
@@ -106,9 +111,10 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
     if volume.spec.standby.is_none() || volume.nodes.is_empty() || volume.removing {
         return None;
     }
+    // `record.order` assigns the roles: it names the standby node, and the phase of a failover.
     let record = volume.standby.as_deref();
     let node = record.and_then(|record| state.node(record.order.standby?));
-    let word = match record.zip(node) {
+    let standby_state = match record.zip(node) {
         None => "missing",
         Some((_, node)) if node.status.state != model::NodeState::Ready => "unreachable",
         Some((record, _)) if record.order.phase != model::StandbyPhase::Steady => "taking over",
@@ -117,13 +123,17 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
         Some(_) => "ready",
     };
     let (node_id, node) = node.map(|node| (node.id.to_string(), node.name.clone())).unwrap_or_default();
-    Some(v1::StandbyStatus { node_id, node, state: word.to_owned(), age: None })
+    Some(v1::StandbyStatus { node_id, node, state: standby_state.to_owned(), age: None })
 }
 
+/// Returns the status of a volume that a CSI plugin provides, or `None` for other volumes.
 fn convert_csi_status(state: &State, volume: &model::Volume) -> Option<v1::CsiStatus> {
     let csi = volume.csi.as_ref()?;
     let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
+    // Whether a snapshot or restore runs is unknown here. Assuming that one runs keeps pending copies in the
+    // plan.
     let has_job = true;
+    // The plan (the next calls of the CSI plugin) is only described here, and not executed.
     let plan = plan_volume(state, volume, &users, has_job, state.now());
     let handle = csi.storage.handle.clone().unwrap_or_default();
     Some(v1::CsiStatus {

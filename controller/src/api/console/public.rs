@@ -46,12 +46,13 @@ use wharf_console::{
 use wharf_identity::Throttle;
 use wharf_proto::v1::EngineData;
 
-/// Cookie with the secret of a login. With this prefix, no other host of the domain can set it.
+/// Cookie with the secret of a login session. The prefix `__Host-` keeps other hosts of the domain from
+/// setting it.
 const SESSION_COOKIE: &str = "__Host-wharf-session";
-/// Cookie of a browser that is at a provider: the secret of its attempt, the provider, and the page that it
-/// has asked for.
+/// Cookie of a browser during its login at an identity provider. The value is `SECRET.PROVIDER.PAGE`, each
+/// part in hex: the secret of this attempt, the provider's name, and the page to show after the login.
 const ATTEMPT_COOKIE: &str = "__Host-wharf-login";
-/// Time that a person has at the provider, in seconds.
+/// Time within which a user must finish the login at the provider, in seconds.
 const ATTEMPT_SECONDS: u64 = 15 * 60;
 /// Path to which providers send browsers back.
 const CALLBACK_PATH: &str = "/login-callback";
@@ -59,7 +60,7 @@ const CALLBACK_PATH: &str = "/login-callback";
 const MAX_PAGE_BYTES: usize = 1024;
 /// Largest form with the secret of a link, in bytes.
 const MAX_FORM_BYTES: usize = 256;
-/// Longest time for the header of a request, and for such a form.
+/// Longest time for reading the header of a request, or the form with the secret of a link.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of connections of all nodes.
 const MAX_CONNECTIONS: usize = 1024;
@@ -97,7 +98,8 @@ impl PublicConsole {
         })
     }
 
-    /// Serves a connection of a node's proxy. Returns the responses of its call.
+    /// Serves an HTTP connection that a node's proxy tunnels through a gRPC call. `requests` carries the
+    /// bytes from the browsers, and the returned stream carries the bytes to them.
     pub(super) async fn accept(
         self: Arc<Self>,
         node: NodeId,
@@ -123,6 +125,7 @@ impl PublicConsole {
             let owner = owner.clone();
             async move {
                 let mut response = public.answer_securely(request).await;
+                // `answer_visitor` attaches the caller only to a response that upgrades the connection.
                 if let Some(caller) = response.extensions_mut().remove::<Caller>() {
                     owner.get_or_init(|| caller);
                 }
@@ -132,6 +135,8 @@ impl PublicConsole {
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
         thread.spawn(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        // The stream, and with it the connection, ends when this future returns. The future also holds the
+        // permit.
         Ok(responses.take_until(async move {
             let is_logged_in =
                 |caller: &Caller| find_actor(&core.published.state(), caller, clock::now()).is_ok();
@@ -169,9 +174,10 @@ impl PublicConsole {
         let is_read = method == Method::GET && !request.headers().contains_key(header::UPGRADE);
         // CSRF protection. `SameSite` is not enough: browsers also send the cookies with requests from other
         // hosts of the same domain, which may belong to any user.
-        let is_foreign = !is_read && read_header(request.headers(), "origin") != origin;
+        let is_cross_origin = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
         match (&method, uri.path()) {
+            // Forges are no browsers and send no `Origin`, so webhooks come before the CSRF check.
             (&Method::POST, path) if path.starts_with(webhooks::PATH) => {
                 match self.open_webhooks.try_acquire() {
                     Ok(_permit) => webhooks::answer(&self.core, ip, request).await,
@@ -180,7 +186,7 @@ impl PublicConsole {
                     }
                 }
             }
-            _ if is_foreign => refuse_request(&Status::permission_denied(
+            _ if is_cross_origin => refuse_request(&Status::permission_denied(
                 "only the pages of the console may send this request",
             )),
             (&Method::GET, "/login") if !query.contains_key("provider") => self.show_login(None, "/"),
@@ -200,23 +206,25 @@ impl PublicConsole {
         query: &BTreeMap<String, String>,
         request: Request<Incoming>,
     ) -> Response<Body> {
-        let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
+        let or_login_page =
+            |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
         let Some(_attempt) = self.attempts.try_acquire(address.ip()) else {
-            return explain(Err(Status::resource_exhausted(
+            return or_login_page(Err(Status::resource_exhausted(
                 "too many logins come from your address; try again",
             )));
         };
         let Ok(_permit) = self.open_logins.try_acquire() else {
-            return explain(Err(Status::resource_exhausted("too many logins are open; try again")));
+            return or_login_page(Err(Status::resource_exhausted("too many logins are open; try again")));
         };
         if request.method() == Method::POST {
-            explain(self.redeem_link(origin, address, request.into_body()).await)
+            or_login_page(self.redeem_link(origin, address, request.into_body()).await)
         } else if request.uri().path() == CALLBACK_PATH {
             let attempt = find_cookie(request.headers(), ATTEMPT_COOKIE).to_owned();
-            let response = explain(self.return_from_provider(origin, address, &attempt, query).await);
+            let response = or_login_page(self.return_from_provider(origin, address, &attempt, query).await);
+            // A lifetime of 0 deletes the cookie.
             set_cookie(response, ATTEMPT_COOKIE, "", 0)
         } else {
-            explain(self.send_to_provider(origin, query).await)
+            or_login_page(self.send_to_provider(origin, query).await)
         }
     }
 
@@ -238,15 +246,18 @@ impl PublicConsole {
         if let Some(asset) = serve_asset(request.uri()) {
             return asset;
         }
+        // The pages identify the user by `caller`, so they do not need the session's secret.
         request.headers_mut().remove(header::COOKIE);
         let mut response = self.console.answer(&caller, request).await;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            // `accept` takes the caller from here, to close the WebSocket when this login ends.
             response.extensions_mut().insert(caller);
         }
         response
     }
 
-    /// Returns the page with the ways to log in. Afterwards, the browser gets `page`.
+    /// Returns the page with the ways to log in. After the login, the browser is sent to `page`. Providers
+    /// that only issue tokens to CI jobs are not offered.
     fn show_login(&self, refusal: Option<&Status>, page: &str) -> Response<Body> {
         let providers = list_providers(&self.core.published.state()).into_iter();
         let names: Vec<String> =
@@ -254,6 +265,7 @@ impl PublicConsole {
         show_login(refusal, &names, page)
     }
 
+    /// Begins a login: redirects the browser to the provider, and stores the attempt in `ATTEMPT_COOKIE`.
     async fn send_to_provider(&self, origin: &str, query: &BTreeMap<String, String>) -> Answer {
         let provider = query.get("provider").cloned().unwrap_or_default();
         let page = query.get("page").filter(|page| page.len() <= MAX_PAGE_BYTES).map_or("/", String::as_str);
@@ -267,6 +279,7 @@ impl PublicConsole {
         Ok(set_cookie(redirect(url.as_str()), ATTEMPT_COOKIE, &attempt, ATTEMPT_SECONDS))
     }
 
+    /// Finishes a login with the provider's response in `query`. `attempt` is the value of `ATTEMPT_COOKIE`.
     async fn return_from_provider(
         &self,
         origin: &str,
@@ -324,8 +337,8 @@ fn parse_fields(text: &str) -> BTreeMap<String, String> {
     form_urlencoded::parse(text.as_bytes()).into_owned().collect()
 }
 
-/// Returns the value of a cookie, or an empty text. Other hosts of the domain may have set cookies with any
-/// bytes.
+/// Returns the value of a cookie, or an empty string. The header is split as bytes, because other hosts of
+/// the domain may have set cookies that are not valid UTF-8.
 fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     let cookies = headers
         .get_all(header::COOKIE)
@@ -337,8 +350,8 @@ fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 fn set_cookie(mut response: Response<Body>, name: &str, value: &str, seconds: u64) -> Response<Body> {
-    // With `Strict`, a browser would be logged out after each link from a message, and on its way back from
-    // the provider.
+    // With `SameSite=Strict`, browsers would omit the cookie when a user follows a link in a notification, or
+    // returns from the provider.
     let cookie = format!("{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax");
     if let Ok(cookie) = HeaderValue::try_from(cookie) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -348,8 +361,10 @@ fn set_cookie(mut response: Response<Body>, name: &str, value: &str, seconds: u6
 
 /// Gives a browser the cookie of its login, and sends it to a page of the console.
 fn admit(origin: &str, page: &str, secret: &str) -> Response<Body> {
-    let is_own = page.starts_with('/') && page.bytes().all(|byte| byte.is_ascii_graphic());
-    let response = redirect(&format!("{origin}{}", if is_own { page } else { "/" }));
+    // `page` comes from the browser. Only a path is accepted, so that the redirect cannot lead to another
+    // host.
+    let is_local_path = page.starts_with('/') && page.bytes().all(|byte| byte.is_ascii_graphic());
+    let response = redirect(&format!("{origin}{}", if is_local_path { page } else { "/" }));
     set_cookie(response, SESSION_COOKIE, secret, sessions::SESSION_SECONDS)
 }
 
@@ -358,7 +373,9 @@ fn redirect(url: &str) -> Response<Body> {
     *response.status_mut() = StatusCode::SEE_OTHER;
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.extend(HeaderValue::try_from(url).ok().map(|url| (header::LOCATION, url)));
+    if let Ok(location) = HeaderValue::try_from(url) {
+        headers.insert(header::LOCATION, location);
+    }
     response
 }
 

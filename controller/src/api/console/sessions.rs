@@ -50,6 +50,8 @@ pub(super) fn find_visitor(state: &State, secret: &str, address: SocketAddr) -> 
     identify_holder(state, session, address)
 }
 
+/// Returns the user of a session or link, as the identity of the browser (`Caller`) and the name and rights
+/// behind it (`Actor`). Returns `None` if that user no longer has access.
 fn identify_holder(state: &State, session: &ConsoleSession, address: SocketAddr) -> Option<(Caller, Actor)> {
     let role = if session.role == HolderRole::Admin { Role::Admin } else { Role::User };
     let identity = Identity::new(state.cluster()?.id.as_str(), role, session.holder.as_str()).ok()?;
@@ -73,6 +75,7 @@ pub(super) async fn redeem_link(core: &Core, secret: &str, address: SocketAddr) 
     result.map(|(secret, _)| secret)
 }
 
+/// Replaces the link with this hash by a new session. Returns the secret for the cookie, and the user.
 async fn exchange_link(core: &Core, hash: String, address: SocketAddr) -> Result<(String, Actor), Status> {
     let refuse_link = || {
         Status::unauthenticated(
@@ -86,6 +89,8 @@ async fn exchange_link(core: &Core, hash: String, address: SocketAddr) -> Result
     let (secret, session) = create_session(&state, link.role, &link.holder, false)?;
     match core.proposer.propose(None, Command::OpenConsoleSession { session, link: Some(hash) }).await {
         Ok(_) => Ok((secret, actor)),
+        // The link was gone when the command was applied, for example because another request has redeemed
+        // it.
         Err(WriteError::Rejected(Rejection::NotFound(_))) => Err(refuse_link()),
         Err(error) => Err(error.into()),
     }
@@ -123,13 +128,14 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
     let command = Command::OpenConsoleSession { session, link: None };
     let entry = audit::is_enabled(&state).then(|| Box::new(call.attribute(entry)));
     call.proposer.propose_audited(None, command, entry).await?;
-    // Browsers do not send the part after `#`, so it reaches no log, and programs that preview links do not
-    // use it up.
+    // Browsers do not send the part after `#`. So the secret reaches no log, and programs that fetch previews
+    // of links do not redeem it.
     let url = format!("{}/login#{secret}", call.published.state().find_console_url().unwrap_or_default());
     Ok(ConsoleLink { url, user: name.to_owned(), seconds: LINK_SECONDS })
 }
 
-/// Returns a new secret, and the record for the state that contains its hash.
+/// Returns a new secret, and the record for the state that contains its hash. `is_link` makes it the record
+/// of a one-time link instead of a cookie.
 fn create_session(
     state: &State,
     role: HolderRole,

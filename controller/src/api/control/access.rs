@@ -1,4 +1,5 @@
-//! Lists and changes accounts, groups, permits, quotas and providers, and tells clients their roles.
+//! Lists and changes *access records* (accounts, groups, permits, quotas and identity providers), and tells
+//! clients their roles.
 
 use tonic::Status;
 
@@ -30,11 +31,13 @@ pub(super) async fn list(call: &Call, request: &ListAccessRequest) -> Result<Lis
         if matches!(kind, AccessKind::Permit | AccessKind::Quota) { Action::Read } else { Action::Manage };
     rights.check_anywhere(action).map_err(refuse)?;
     let state = call.read_latest().await?.state;
-    let is_own = |stacks: &StackPattern| rights.list_patterns(Action::Read).any(|own| own.overlaps(stacks));
+    // Permits and quotas apply to patterns of stack names, such as `team-*`, and so do the client's roles.
+    let concerns_readable_stack =
+        |stacks: &StackPattern| rights.list_patterns(Action::Read).any(|readable| readable.overlaps(stacks));
     let is_visible = |record: &AccessRecord| match &record.value {
         _ if rights.is_admin() => true,
-        AccessValue::Permit(permit) => is_own(&permit.stacks),
-        AccessValue::Quota(quota) => quota.stacks.iter().any(is_own),
+        AccessValue::Permit(permit) => concerns_readable_stack(&permit.stacks),
+        AccessValue::Quota(quota) => quota.stacks.iter().any(concerns_readable_stack),
         _ => false,
     };
     let found = state
@@ -47,6 +50,7 @@ pub(super) async fn list(call: &Call, request: &ListAccessRequest) -> Result<Lis
     Ok(ListAccessResponse { records })
 }
 
+/// Converts a record, and adds the current usage to a quota.
 fn convert_record(state: &State, rights: &Rights, record: &AccessRecord) -> v1::AccessRecord {
     let mut converted = crate::access::views::convert_record(state, record);
     if let (AccessValue::Quota(quota), Some(Value::Quota(message))) = (&record.value, &mut converted.value) {
@@ -55,7 +59,8 @@ fn convert_record(state: &State, rights: &Rights, record: &AccessRecord) -> v1::
     converted
 }
 
-/// Returns the usage of each service. The services that the client may not see have one sum without a name.
+/// Returns how much of a quota each service uses. The services that the client may not read are summed up in
+/// one entry without a name.
 fn list_usage(state: &State, rights: &Rights, quota: &Quota) -> Vec<v1::QuotaUsage> {
     let mut listed = Vec::new();
     let mut hidden_usage = Usage::default();
@@ -125,8 +130,9 @@ pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Resul
     let (name, account, rights) = if request.account.is_empty() {
         // A container also acts under an account, but may have fewer permissions than the account. So the
         // account's roles are shown only if the client has the account's name.
-        let own = call.actor.account.as_ref().and_then(|id| state.account(id));
-        let account = own.filter(|(name, _)| **name == call.actor.name).map(|(_, account)| account);
+        let acting_account = call.actor.account.as_ref().and_then(|id| state.account(id));
+        let account =
+            acting_account.filter(|(name, _)| **name == call.actor.name).map(|(_, account)| account);
         let rights =
             account.map_or_else(|| call.rights().clone(), |account| Rights::of_account(&state, account));
         (&*call.actor.name, account, rights)
@@ -140,6 +146,8 @@ pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Resul
         (&*request.account, Some(account), Rights::of_account(&state, account))
     };
     let admin = rights.is_admin().then(|| rights.to_string());
+    // The hash of the cluster's first CA identifies the cluster. It is stored only once that CA has been
+    // replaced.
     let first_authority = match state.cluster().filter(|info| !info.first_authority.is_empty()) {
         Some(info) => info.first_authority.clone(),
         None => crate::core::authority::load_authority(&state)?.hashes()[0].to_string(),

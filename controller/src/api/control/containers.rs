@@ -1,5 +1,8 @@
-//! Standalone containers (of `docker run` and `docker create`): their creation and their names. In the state,
-//! each one is a service with a single task, in the stack `run`.
+//! Creates and renames standalone containers (of `docker run` and `docker create`). In the state, each one is
+//! a service with a single task, in the stack `run`.
+//!
+//! Users of a node's own Docker socket have a namespace of their own: the *stored name* of their container
+//! consists of the name that they chose and the name of the node.
 
 mod names;
 
@@ -76,6 +79,7 @@ pub(super) async fn create(
     }
 }
 
+/// Makes one attempt to create the container, under the request id `id`.
 async fn create_with_id(
     call: &Call,
     request: CreateContainerRequest,
@@ -89,33 +93,36 @@ async fn create_with_id(
         let reply = outcome.clone().map_err(WriteError::from)?;
         return create_response(call, &state, reply);
     }
-    let stored_name = |name: &str| match creator {
+    let to_stored_name = |name: &str| match creator {
         Creator::ClusterClient => name.to_owned(),
         Creator::NodeUser(node) => own_name(&state, node, name),
     };
-    let find_other = |name: &str| match creator {
+    let find_existing = |name: &str| match creator {
         Creator::ClusterClient => state.service_named(&ServiceName::new(RUN_STACK, name)),
         Creator::NodeUser(node) => find_container(&state, node, name),
     };
     let name = match request.name.as_str() {
-        "" => names::generate(id, |name| find_other(name).is_some()),
+        "" => names::generate(id, |name| find_existing(name).is_some()),
         name => name.to_owned(),
     };
-    if let Some(other) = find_other(&name) {
+    if let Some(other) = find_existing(&name) {
         let message = format!(
             "there is already a run {0}: choose another name, or delete it with its files (wharf rm service {0})",
             other.name
         );
         return Err(conflict(message));
     }
-    let name = stored_name(&name);
+    let name = to_stored_name(&name);
     // `near` is a label in the form `KEY=VALUE`.
     let preferred_label = request.near.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
     let required_node = find_required_node(call, &state, &request)?;
     let mut spec = create_spec(&state, request, creator)?;
+    // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
+    // For a non-admin user, this also checks the permissions, and may create volumes.
     assign_owner(call, id, &name, &mut spec).await?;
     let spec = Arc::new(spec);
+    // The state is read again, because it may have changed during `assign_owner`.
     let state = call.published.state();
     let node = match required_node {
         Some(node) => node,
@@ -151,9 +158,11 @@ fn create_spec(
     if template.container.lifecycle.is_none() {
         return Err(Status::invalid_argument("template.container.lifecycle: is missing"));
     }
-    // The node restarts the container, by the policy in `lifecycle`.
+    // The cluster must not replace the task: the node itself restarts the container, by the policy in
+    // `lifecycle`.
     template.restart = RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() };
     stack_spec::set_file_versions(state, &mut template.container.files)?;
+    // Only the users of a node may create a volume with that node in its name, so for others it must exist.
     if creator == Creator::ClusterClient {
         stack_spec::check_local_volumes(state, &template.container)?;
     }
@@ -209,10 +218,10 @@ async fn choose_node(
     spec: Arc<ServiceSpec>,
     preferred_label: Option<(String, String)>,
 ) -> Result<NodeId, Status> {
-    let copy = state.clone();
+    let state_for_decision = state.clone();
     let decide = move || {
         let preferred_label = preferred_label.as_ref().map(|(key, value)| (key.as_str(), value.as_str()));
-        choose_container_node(&copy, &name, &spec, preferred_label)
+        choose_container_node(&state_for_decision, &name, &spec, preferred_label)
     };
     // The number of tasks in `state` decides whether this needs another thread. `None` means that the
     // decision has panicked.
@@ -221,12 +230,13 @@ async fn choose_node(
     chosen.map_err(|rejected| WriteError::Rejected(rejected).into())
 }
 
+/// Renames a container.
 pub(super) async fn rename(call: &Call, request: RenameContainerRequest) -> Result<WriteResponse, Status> {
     check_container_name(&request.name)?;
     match look_up(call, &request.request_id, |state| find_service(state, &request.service))? {
         Lookup::Found(service) => {
-            // The stored name of a container from a node's own Docker socket includes that node. Keep this
-            // part.
+            // If the container was created at a node's own Docker socket, the new stored name includes that
+            // node too.
             let state = call.published.state();
             let node = state.service(service).and_then(|known| creating_node(&known.name.service));
             let name = node.map(|node| stored_name(&request.name, node)).unwrap_or(request.name);

@@ -17,8 +17,9 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let node = find_node(call, &request.node)?;
     let moves_volumes = request.volumes;
     let state = call.published.state();
-    let copy = state.clone();
-    let plan = run_decision(&state, move || plan_drain(&copy, node, moves_volumes)).await;
+    let state_for_decision = state.clone();
+    // For a large state, this runs on another thread. `None` means that the planning has panicked.
+    let plan = run_decision(&state, move || plan_drain(&state_for_decision, node, moves_volumes)).await;
     let plan =
         plan.ok_or_else(|| Status::internal("cannot plan the drain; the leader's log has the cause"))?;
     let plan = plan.map_err(WriteError::Rejected)?;

@@ -26,6 +26,7 @@ pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<
 pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -> ApiResult<GetResponse> {
     let View { index, state } =
         if request.stale { core.published.view() } else { core.read_latest().await? };
+    // The users of a node have their own names for objects, which are translated to the names in the state.
     if let Reader::Node(scope) = &reader {
         scope.use_stored_names(&state, &mut request);
     }
@@ -35,9 +36,13 @@ pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -
     Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))
 }
 
-/// Returns a client and a request for the leader if only the leader can answer: it alone knows the states of
-/// all controllers. Returns `None` if this controller is the leader, its own data is sufficient, or another
-/// controller has forwarded the request to it.
+/// Returns a gRPC client and a request with which the caller forwards a request for controllers to the
+/// leader, which alone knows the status of all controllers. Returns `None` if this controller should answer
+/// itself:
+///
+/// * the request is for another kind of object, or accepts stale data
+/// * another controller has already forwarded the request
+/// * this controller is the leader
 pub(super) async fn prepare_leader_request(
     core: &Core,
     request: &Request<GetRequest>,
@@ -48,7 +53,8 @@ pub(super) async fn prepare_leader_request(
         return Ok(None);
     }
     let mut leadership = core.leadership.clone();
-    // A controller that was just elected does not lead until it has applied what earlier leaders committed.
+    // A controller that was just elected is not `leading` until it has applied what earlier leaders
+    // committed. So wait until this controller is leading, or another controller is the leader.
     let usable_leader = leadership
         .wait_for(|current| current.leading || current.leader.is_some_and(|leader| leader != core.id.0));
     let current = match tokio::time::timeout_at(core.leader_timeout.deadline(), usable_leader).await {

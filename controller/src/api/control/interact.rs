@@ -38,7 +38,7 @@ use crate::{
 use relay::{Attachment, Relay};
 use target::InteractionTarget;
 use wharf_cluster::{
-    access::{Action, find_service_owner},
+    access::{Action, Rights, find_service_owner},
     state::State,
 };
 use wharf_proto::{
@@ -64,6 +64,8 @@ pub(super) async fn start_interaction(
     if let Some(interaction::What::Run(run)) = interaction.what {
         return run::run(&call, caller, run, inbound).await;
     }
+    // Refuse a hidden task first, because later errors would reveal its state. `describe_interaction` returns
+    // the entry for the audit log, if this kind of interaction is audited.
     if let Err(refusal) = decision::check_visibility(&core.published.state(), call.rights(), &interaction) {
         return Err(match describe_interaction(&core.published.state(), None, &interaction) {
             Some(audit_entry) => call.record_failure(audit_entry, refusal),
@@ -94,26 +96,23 @@ pub(super) async fn start_interaction(
     }
     // Open the stream to the agent.
     let task = target.task.map(|task| task.to_string()).unwrap_or_default();
-    // The task of an attached client continues when the connection ends.
+    // An attached task continues if the connection breaks. The relay needs its name to tell the client so.
     let attachment = match (&interaction.what, target.task.and_then(|id| state.task(id))) {
         (Some(interaction::What::Attach(_)), Some(task)) => {
             Some(Attachment { task: state.task_name(task), starts_task: false })
         }
         _ => None,
     };
+    // The node remembers the owner of a command, so that it can kill the command if the owner loses access.
     let owner = name_owner(&caller, &call.actor).unwrap_or_default();
     let stream_request = images::create_request(&state, call.rights(), task, owner, interaction);
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
     // Relay the frames, restricted to what the client may do and see.
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
-    let lacks = |action| {
-        target
-            .task
-            .is_some_and(|task| ServiceOrTask::Task(task).check(&state, call.rights(), action).is_err())
-    };
-    let is_read_only = lacks(Action::Restart);
-    let hides_values = lacks(Action::ReadValues);
+    let is_read_only = lacks_permission(&state, call.rights(), &target, Action::Restart);
+    let hides_values = lacks_permission(&state, call.rights(), &target, Action::ReadValues);
     let service = target.task.and_then(|task| state.service(state.task(task)?.service));
+    // Whether labels with password hashes are shown although other values are hidden.
     let shows_hashes = service.is_some_and(|service| {
         call.rights().allows_password_labels(find_service_owner(&service.name, &service.spec))
     });
@@ -133,6 +132,11 @@ pub(super) async fn start_interaction(
         }
         Ok(decision::restrict_frame(&call, hides_values, shows_hashes, frame))
     })))
+}
+
+/// Returns whether the target is a task on which the client may not take `action`.
+fn lacks_permission(state: &State, rights: &Rights, target: &InteractionTarget, action: Action) -> bool {
+    target.task.is_some_and(|task| ServiceOrTask::Task(task).check(state, rights, action).is_err())
 }
 
 /// Returns the task or the node that handles the interaction.

@@ -42,7 +42,7 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     let sessions = require_sessions(core)?;
     let changes = core.published.subscribe();
     let state = core.published.state();
-    let (target, removed) = find_logs(call, &sessions, &state, &request).await?;
+    let RequestedLogs { target, removed } = find_logs(call, &sessions, &state, &request).await?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
     let reader = Reader { core: core.clone(), sessions, removed, request };
     tokio::spawn(async move {
@@ -60,14 +60,21 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     Ok(Box::pin(ReceiverStream::new(stream)))
 }
 
-/// Returns the service or task that a request names, unless it is gone, and the requested logs of removed
-/// tasks.
+/// Logs that a request selects.
+struct RequestedLogs {
+    /// Service or task that the request names. `None` if it no longer exists.
+    target: Option<ServiceOrTask>,
+    /// Logs of tasks that are no longer in the state, which their nodes still store.
+    removed: RemovedLogs,
+}
+
+/// Resolves the name in a request, and checks that the client may read its logs.
 async fn find_logs(
     call: &Call,
     sessions: &Sessions,
     state: &State,
     request: &LogsRequest,
-) -> Result<(Option<ServiceOrTask>, RemovedLogs), Status> {
+) -> Result<RequestedLogs, Status> {
     let find_removed = || removed::find_logs(sessions, state, call.rights(), &request.target);
     match ServiceOrTask::find(state, &request.target) {
         Ok(target) => {
@@ -75,13 +82,15 @@ async fn find_logs(
             // `all` adds removed tasks to a name (which contains `/`), but not to an id, which means a single
             // task. A service that is scaled to zero (asleep) has only removed tasks.
             let adds_removed = (request.all && request.target.contains('/')) || target.is_asleep(state);
-            Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
+            let removed = if adds_removed { find_removed().await? } else { RemovedLogs::default() };
+            Ok(RequestedLogs { target: Some(target), removed })
         }
         Err(missing) if request.finds_removed => {
             let found = find_removed().await?;
             if !found.logs.is_empty() {
-                return Ok((None, found));
+                return Ok(RequestedLogs { target: None, removed: found });
             }
+            // The logs may be on a node that has not answered, so the error names such nodes.
             match removed::describe_gap(&found) {
                 Some(gap) => {
                     let message = format!("{}; {gap}", missing.message());
@@ -110,9 +119,10 @@ impl Reader {
         if let Some(gap) = removed::describe_gap(&self.removed) {
             let _ = client.send(Ok(task::note(&self.request.target, "", &gap))).await;
         }
-        let mut logs = self.open_removed_logs();
-        let Some(target) = target else { return merge::merge(logs, client).await };
-        // A client that follows the log gets the lines of later tasks anyway.
+        let mut log_groups = self.open_removed_logs();
+        let Some(target) = target else { return merge::merge(log_groups, client).await };
+        // Wait for a first task that is about to start, so that the log is not empty. A client that follows
+        // the log needs no wait, because it gets the lines of later tasks anyway.
         if !self.request.follow && !self.request.no_wait {
             task_start::wait_while(&self.core, |state| target.is_waiting_for_first_task(state)).await;
         }
@@ -122,13 +132,16 @@ impl Reader {
             let _ = client.send(Ok(note)).await;
         }
         if self.request.follow {
-            merge::merge(logs, client).await;
+            // The logs of removed tasks are complete, so they are sent first.
+            merge::merge(log_groups, client).await;
             self.follow(target, tasks, changes, client).await;
         } else {
-            logs.extend(
+            // Each task forms a group of its own, so that its lines are sorted among those of all other
+            // tasks.
+            log_groups.extend(
                 tasks.into_iter().map(|task| vec![self.open_log(task, select_lines(&self.request, task))]),
             );
-            merge::merge(logs, client).await;
+            merge::merge(log_groups, client).await;
         }
     }
 
@@ -141,6 +154,7 @@ impl Reader {
         named.flat_map(|task| ServiceOrTask::Task(task.id).tasks_with_logs(state)).collect()
     }
 
+    /// Returns the logs of the removed tasks, in groups whose logs `merge` reads one after the other.
     fn open_removed_logs(&self) -> Vec<Vec<TaskLog>> {
         let open = |log: &RemovedLog| {
             let task = log.task_id.parse().ok()?;
@@ -151,7 +165,8 @@ impl Reader {
         groups.into_iter().map(|group| group.into_iter().filter_map(open).collect()).collect()
     }
 
-    /// Sends lines as they arrive, also from tasks that start later.
+    /// Sends lines as they arrive, from `tasks` and from the target's tasks that start later. Returns when
+    /// all their streams have ended, and the target can produce no further lines.
     async fn follow(&self, target: ServiceOrTask, tasks: Vec<TaskId>, mut changes: Changes, client: &Client) {
         let mut streams = JoinSet::new();
         let mut known_tasks: BTreeSet<TaskId> = BTreeSet::new();
@@ -164,33 +179,35 @@ impl Reader {
             start(self.open_log(task, select_lines(&self.request, task)), &mut streams);
         }
         // The log of a task that starts after the request is sent from its first line on.
-        let complete = LogsRequest { tail: None, since: 0, continuation: None, ..self.request.clone() };
+        let whole_log_request =
+            LogsRequest { tail: None, since: 0, continuation: None, ..self.request.clone() };
         if streams.is_empty() && target.has_ended(&self.core.published.state()) {
             return;
         }
         loop {
             tokio::select! {
-                change = changes.next() => {
-                    if change.is_none() {
-                        return;
-                    }
-                    let state = self.core.published.state();
-                    for task in target.tasks_with_logs(&state) {
-                        if known_tasks.insert(task) {
-                            start(self.open_log(task, complete.clone()), &mut streams);
+                            change = changes.next() => {
+                                if change.is_none() {
+                                    return;
+                                }
+                                let state = self.core.published.state();
+                                for task in target.tasks_with_logs(&state) {
+                                    if known_tasks.insert(task) {
+                                        start(self.open_log(task, whole_log_request.clone()), &mut streams);
+                                    }
+                                }
+                                // Forget removed tasks, so that the set does not grow without limit.
+            known_tasks.retain(|task| state.task(*task).is_some());
+                                if streams.is_empty() && target.has_ended(&state) {
+                                    return;
+                                }
+                            }
+                            Some(_) = streams.join_next() => {
+                                if streams.is_empty() && target.has_ended(&self.core.published.state()) {
+                                    return;
+                                }
+                            }
                         }
-                    }
-                    known_tasks.retain(|task| state.task(*task).is_some());
-                    if streams.is_empty() && target.has_ended(&state) {
-                        return;
-                    }
-                }
-                Some(_) = streams.join_next() => {
-                    if streams.is_empty() && target.has_ended(&self.core.published.state()) {
-                        return;
-                    }
-                }
-            }
         }
     }
 
@@ -200,14 +217,18 @@ impl Reader {
     }
 }
 
-/// Returns the request for the log of a single task. If the client continues a broken stream, the result
-/// selects the lines from the last one that the client has received of this task. The `tail` and `since` of
-/// such a `request` are ignored: they are for older controllers, which do not know `continuation`.
+/// Returns the request for the log of a single task.
+///
+/// A client whose stream broke sends a `continuation`: its original `tail` and `since`, and the time of the
+/// last line that it has received of each task. The result then selects the lines from that time on. The
+/// outer `tail` and `since` of such a request are ignored: they are for older controllers, which do not know
+/// `continuation`.
 fn select_lines(request: &LogsRequest, task: TaskId) -> LogsRequest {
     let mut request = request.clone();
     if let Some(continuation) = request.continuation.take() {
         (request.tail, request.since) = match continuation.last_received.get(&task.to_string()) {
-            // From nanoseconds to milliseconds. The client skips the lines of this millisecond that it has.
+            // `last` is in nanoseconds, and `since` in milliseconds. The client skips the lines that it gets
+            // twice.
             Some(last) => (None, continuation.since.max(last / 1_000_000)),
             None => (continuation.tail, continuation.since),
         };

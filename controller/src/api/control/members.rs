@@ -24,8 +24,8 @@ use wharf_proto::v1::{
 
 /// Longest time that a request waits for the Raft group to change.
 const GROUP_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which it is clear which controllers respond: a leader counts them again at every election
-/// timeout.
+/// Longest wait for controllers to respond. A leader determines anew which ones respond at every election
+/// timeout, so a controller may briefly seem unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Returns the controller with this name or id.
@@ -98,8 +98,8 @@ pub(super) async fn set_votes(
     .await
 }
 
-/// Fails if `check` does not allow a change. First gives the controllers time to respond, because `check` may
-/// depend on it.
+/// Fails if `check` does not allow a change. `check` may depend on which controllers respond, so it is
+/// repeated at each change of the Raft status until it passes, for at most `RESPONSE_TIMEOUT`.
 async fn check_change(
     core: &Core,
     check: impl Fn(&State, &RaftStatus) -> Result<(), Obstacle>,
@@ -127,9 +127,9 @@ async fn wait_for_table_match(
     wait_for_group(core, response, matches_table, timeout_message).await
 }
 
-/// Waits until `has_followed` returns true, because the Raft group has changed in the same way as the table,
-/// as far as this controller knows. A leader that has transferred leadership continues to wait for the
-/// changes that its successor makes.
+/// Waits until the Raft group has followed a change of the table, which `has_followed` tests, and then
+/// returns `response`. This uses only this controller's view of the group. So it also works if this
+/// controller has meanwhile transferred leadership, and its successor makes the change.
 async fn wait_for_group(
     core: &Core,
     response: WriteResponse,
@@ -151,7 +151,8 @@ pub(super) async fn transfer_leadership(
     call: &Call,
     request: TransferLeadershipRequest,
 ) -> Result<WriteResponse, Status> {
-    // A repeated request finds this controller to be the leader already, so the id is only validated.
+    // The request is idempotent: a retry reaches the new leader, which then has nothing to do. So the request
+    // id is only validated.
     parse_request_id(&request.request_id)?;
     let core = &call.core;
     let Controller { id, name, .. } = find_controller(&core.published.state(), &request.controller)?;

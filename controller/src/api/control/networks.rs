@@ -32,7 +32,7 @@ pub(super) async fn remove(call: &Call, request: RemoveNetworkRequest) -> Result
     write(call, &request.request_id, Command::RemoveNetwork { name: request.name }).await
 }
 
-/// Changes the pool if the request has one, and returns it.
+/// Returns the address range from which networks get their subnets. Sets it first, if the request has one.
 pub(super) async fn set_pool(call: &Call, request: SetSubnetPoolRequest) -> Result<SubnetPool, Status> {
     if request.pool.is_empty() {
         return Ok(SubnetPool { pool: call.read_latest().await?.state.subnet_pool().to_string() });

@@ -49,13 +49,15 @@ impl NodeService {
         NodeApiServer::new(NodeService { core })
     }
 
-    /// Returns the limits of the agent that sent a request, its call, and the contents of the request.
+    /// Splits a request into the scope that limits the sending agent to its node, the context for proposing
+    /// commands in the name of that node, and the message.
     fn identify_scope<T>(&self, request: Request<T>) -> Result<(NodeScope, Call, T), Status> {
         let state = self.core.published.state();
         let scope = NodeScope::of_caller(&request, &state)?;
         let name = format!("node {}", state.node_name(scope.node()));
         let address = Caller::from_extensions(&request)?.remote_address().ip();
-        // The users of a node have no roles. The scope limits them.
+        // The users of a node have no roles. `Rights::ADMIN` passes all checks of roles, so each method below
+        // must limit the request with the scope instead.
         let actor = Actor { name: name.into(), account: None, rights: Rights::ADMIN, address };
         Ok((scope, Call { core: self.core.clone(), actor, trace: None, caller: None }, request.into_inner()))
     }
@@ -125,14 +127,15 @@ impl NodeApi for NodeService {
 
     async fn remove_volume(&self, request: Request<RemoveVolumeRequest>) -> ApiResult<WriteResponse> {
         let (scope, call, request) = self.identify_scope(request)?;
-        // Lists contain names in the cluster. Names from requests are only used for the anonymous volumes of
-        // a container that could not be created.
+        // The agent usually sends a stored name, which it has taken from a list. It sends a name that needs
+        // translation only to remove the anonymous volumes of a container that could not be created.
         let state = self.core.published.state();
         let name = match state.volume(&request.name) {
             Some(_) => request.name,
             None => find_volume_name(&state, scope.node(), &request.name),
         };
-        // With a node, the request would delete the volume's copy on that node, which `check` does not cover.
+        // `node` is cleared. With a node, the request would delete the volume's copy on that node, which
+        // `check` does not cover.
         let request = RemoveVolumeRequest { name, node: String::new(), ..request };
         let check = |state: &State| scope.check_volume_removal(state, &request.name);
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {

@@ -50,9 +50,9 @@ pub(super) async fn declare_down(
     Ok(response)
 }
 
-/// Marks the tasks of these nodes that write to shared data, on a network file system, as `orphaned`.
-/// Otherwise their successors would wait for them, because such a task may still be running on a node that is
-/// only unreachable.
+/// Marks as `orphaned` (ended with an unknown result) the tasks of these nodes that write to a network file
+/// system. Otherwise their successors would wait for them, because such a task may still be running on a node
+/// that is only unreachable.
 async fn orphan_writers(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status> {
     let state = core.published.state();
     // The load of a node contains its tasks that have not ended.

@@ -61,13 +61,15 @@ const NOUNS: &[&str] = &[
     "whale",
 ];
 
-/// Returns a name that is not taken. The random request id determines it, so that a retry has the same name.
+/// Returns a name such as `brave_otter`, or `brave_otter2` if that is taken. The words are derived from the
+/// random request id, so that a retry gets the same name.
 pub(super) fn generate(request: RequestId, is_taken: impl Fn(&str) -> bool) -> String {
     let choose = |words: &'static [&'static str], seed: u128| {
         let index = usize::try_from(seed % words.len() as u128).unwrap_or_default();
         words.get(index).copied().unwrap_or_default()
     };
     let adjective = choose(ADJECTIVES, request.0);
+    // The upper half of the id makes the noun independent of the adjective.
     let noun = choose(NOUNS, request.0 >> 64);
     let name = format!("{adjective}_{noun}");
     if !is_taken(&name) {

@@ -23,7 +23,7 @@ pub(super) async fn remove_run(core: &Core, caller: &Caller, name: &ServiceName,
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     let mut leadership = core.leadership.clone();
     loop {
-        // A later run may have the same name.
+        // Stop if the run is gone. The id is compared, because a later run may have the same name.
         if core.published.state().service_named(name).is_none_or(|service| service.id != id) {
             return;
         }
@@ -50,7 +50,8 @@ pub(super) async fn remove_run(core: &Core, caller: &Caller, name: &ServiceName,
             return;
         }
         let change = tokio::time::timeout(RETRY_INTERVAL, leadership.changed()).await;
-        // An error means that the replica has stopped.
+        // The channel is closed when this controller's Raft replica stops. No further attempt can succeed
+        // then.
         if matches!(change, Ok(Err(_))) {
             return;
         }

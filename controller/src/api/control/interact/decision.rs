@@ -20,19 +20,21 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{Interaction, ServerFrame, interaction::What, server_frame::Frame};
 
-/// Refuses a task that the client may not see, before errors describe its state.
+/// Refuses a task or service that the client may not read. This runs before the search for the target, whose
+/// errors would reveal the task's state.
 pub(super) fn check_visibility(
     state: &State,
     rights: &Rights,
     interaction: &Interaction,
 ) -> Result<(), Status> {
     match (&interaction.what, ServiceOrTask::find(state, &interaction.target)) {
+        // These kinds name a node, and not a task. An unknown name is reported later, by `target::find`.
         (Some(What::Build(_) | What::Image(_) | What::DescribeNode(_)), _) | (_, Err(_)) => Ok(()),
         (_, Ok(found)) => found.check(state, rights, Action::Read),
     }
 }
 
-/// Checks an interaction with the task or node that will get it.
+/// Checks that the client may have this interaction with the task or node `target`.
 pub(super) fn check_interaction(
     state: &State,
     rights: &Rights,
@@ -45,6 +47,7 @@ pub(super) fn check_interaction(
         Some((state.service(task.service)?, state.template_of(task)?))
     };
     let Some((service, template)) = find_task() else {
+        // The target is a node, or a task whose service is unknown.
         return match what {
             What::Build(_) | What::Image(_) => check_image_interaction(state, rights, what),
             What::DescribeNode(_) => rights.check_anywhere(Action::Read).map_err(refuse),
@@ -52,11 +55,14 @@ pub(super) fn check_interaction(
         };
     };
     let stack = find_service_owner(&service.name, &service.spec);
-    // Access to the inside of a container, as with a shell.
+    // Access to the inside of a container, as with a shell. The client needs the role, and must not gain
+    // privileges that an admin has given only to this container.
     let check_container_access = || check_entry(state, rights, service, &template.container);
     let decision = match what {
         What::Top(_) | What::Stats(_) | What::Inspect(_) | What::Wait(_) => rights.check(Action::Read, stack),
+        // Without an action, the request only lists the checkpoints.
         What::Checkpoint(request) if request.action.is_none() => rights.check(Action::Read, stack),
+        // A client that sends no input and does not own the task only reads its output, as with a log.
         What::Attach(attach) if !attach.input && !attach.owner => rights.check(Action::Logs, stack),
         What::Kill(_) | What::Pause(_) | What::Start(_) | What::Stop(_) => {
             rights.check(Action::Restart, stack)
@@ -80,12 +86,11 @@ pub(super) fn check_interaction(
         What::Update(update) => {
             let resources = update.resources.map(Resources::from);
             let settings = update.kernel_settings.clone().map(KernelSettings::try_from).transpose()?;
-            let deploy = rights.check(Action::Deploy, stack).and_then(|()| check_container_access());
-            deploy.and_then(|()| {
-                check_new_limits(state, rights, service, resources.as_ref(), settings.as_ref())
-            })
+            rights.check(Action::Deploy, stack).map_err(refuse)?;
+            check_container_access().map_err(refuse)?;
+            check_new_limits(state, rights, service, resources.as_ref(), settings.as_ref())
         }
-        // These have no task as their target.
+        // These kinds never have a task as their target. Should one arrive here, only admins are allowed.
         What::Run(_) | What::Build(_) | What::Image(_) | What::DescribeNode(_) => {
             rights.check_anywhere(Action::Manage)
         }
@@ -102,6 +107,8 @@ pub(super) fn restrict_frame(
     shows_hashes: bool,
     mut frame: ServerFrame,
 ) -> ServerFrame {
+    // `Live` answers an inspection. `changed` has the settings that were changed after the container's
+    // creation.
     if let Some(Frame::Live(live)) = &mut frame.frame
         && let Some(lifecycle) = live.changed.as_mut().and_then(|changed| changed.lifecycle.as_mut())
         && hides_values

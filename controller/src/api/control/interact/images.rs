@@ -3,6 +3,10 @@
 //! The controller checks the image names in the request. Other things are visible only to the node: the
 //! messages of a build, the names in an archive, and the image that a name refers to. For non-admin clients,
 //! the controller therefore sends `ImageLimits` with the request, and the node enforces them.
+//!
+//! An *image store* holds the images that Docker's API shows (`docker images`): a node, or a registry. A name
+//! is written either there (`ImageWrite::Store`), or by a push to the registry in the name
+//! (`ImageWrite::Push`).
 
 use std::collections::BTreeSet;
 
@@ -28,6 +32,7 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
     }
     let RequiredRights { action, store, writes } = find_required_rights(what);
     rights.check_anywhere(action).map_err(refuse)?;
+    // Non-admin users may use only the store of the cluster's own endpoint of Docker's API.
     if store.is_some_and(|store| Some(store) != find_image_store(state)) {
         let message = "only admins use the images of a node, or of another registry than that of the cluster's endpoint";
         return Err(refuse(Refusal(message.to_owned())));
@@ -39,8 +44,9 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
 struct RequiredRights<'a> {
     /// Action that the client must be allowed in any stack.
     action: Action,
-    /// Place of the stored images that the interaction uses. Clients choose it.
+    /// Image store that the request names, or `None` if the interaction uses no store.
     store: Option<&'a str>,
+    /// Image names that the interaction writes.
     writes: Vec<ImageWrite<'a>>,
 }
 
@@ -50,6 +56,7 @@ fn find_required_rights(what: &What) -> RequiredRights<'_> {
         What::Build(build) => {
             deploy(None, list_pushes(build).iter().map(|name| ImageWrite::Push(name)).collect())
         }
+        // A local commit stores the image instead of pushing it, and needs no name.
         What::Commit(commit) if commit.local => {
             deploy(Some(&commit.store), omit_empty(&commit.name).map(ImageWrite::Store).collect())
         }
@@ -72,7 +79,9 @@ fn find_rights_for_action<'a>(action: &'a image_action::What, store: &'a str) ->
             return RequiredRights { action: Action::Read, store: Some(store), writes: Vec::new() };
         }
         PruneBuilds(_) => return RequiredRights { action: Action::Manage, store: None, writes: Vec::new() },
-        // Loaded images get no names until the client requests them. For a pull, the node gets limits.
+        // These write no name that can be checked here. A non-admin user's load stores its images without
+        // names, which the client adds with later requests. For a pull, `find_limits` tells the node what it
+        // may write.
         Load(_) | Pull(_) => Vec::new(),
         Tag(request) => vec![ImageWrite::Store(&request.name)],
         Remove(request) => store_all(&request.images).collect(),
@@ -94,12 +103,14 @@ fn omit_empty(name: &str) -> impl Iterator<Item = &str> {
     std::iter::once(name).filter(|name| !name.is_empty())
 }
 
-/// Returns the names that a build announces. Older clients push at most the image's name.
+/// Returns the image names that a build announces to push. Older clients announce nothing, and push at most
+/// the built image's name.
 fn list_pushes(build: &Build) -> &[String] {
     build.pushes.as_ref().map_or(std::slice::from_ref(&build.name), |pushes| &pushes.images)
 }
 
-/// Returns the request to the agent for an interaction that the client may have.
+/// Returns the request to the agent for an interaction that has been authorized. `task` is the id of the
+/// target task, or empty. `owner` identifies the client.
 pub(super) fn create_request(
     state: &State,
     rights: &Rights,
@@ -125,8 +136,12 @@ fn find_limits(state: &State, rights: &Rights, what: &What) -> Option<ImageLimit
         }
         What::Image(action) => match action.what.as_ref()? {
             Build(_) => Some(limit_build(state, rights)),
+            // With any limits, even empty ones, the node loads images without names, and removes images only
+            // by name.
             Load(_) | Remove(_) => Some(ImageLimits::default()),
             Pull(pull) => {
+                // A client that may not write the name can still be allowed to refresh it: to replace the
+                // image by a newer one from the same registry.
                 let may_write = check_image_write(state, rights, ImageWrite::Store(&pull.name)).is_ok();
                 let names = if may_write { vec![pull.name.clone()] } else { Vec::new() };
                 Some(ImageLimits {
@@ -141,6 +156,7 @@ fn find_limits(state: &State, rights: &Rights, what: &What) -> Option<ImageLimit
     }
 }
 
+/// Returns the limits of a build: whether it may use the node's network, and with whom it shares caches.
 fn limit_build(state: &State, rights: &Rights) -> ImageLimits {
     // Users who deploy the same stacks can replace each other's images anyway, so they may share caches.
     let stacks: BTreeSet<String> = rights.list_patterns(Action::Deploy).map(ToString::to_string).collect();

@@ -17,14 +17,14 @@ use wharf_proto::v1::{Interaction, image_action, interaction::What};
 /// Returns the node that the interaction names. If it names none, selects a trusted node with one of the
 /// platforms that the built image is for, or else any trusted node, which may have an emulator.
 ///
-/// All tags of a repository are built on the same node while it is available, because it has the layers of
-/// earlier builds. Controllers that were built with different versions of Rust may select different nodes,
-/// because [`DefaultHasher`] depends on the version.
+/// All tags of a repository are built on the same node while it is available, because that node has the
+/// layers of earlier builds. Controllers that were built with different versions of Rust may select different
+/// nodes, because [`DefaultHasher`] depends on the version.
 pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<InteractionTarget, Status> {
     let name = &interaction.target;
     let node = if name.is_empty() {
         let BuiltImage { repository, platforms } = find_built_image(interaction);
-        // The highest rating wins, so a matching platform outranks the weight. `None` excludes the node.
+        // The node with the highest pair (has the platform, weight) comes first. `None` excludes a node.
         let rate = |node: &Node| {
             node.is_schedulable().then(|| (has_platform(node, platforms), calculate_weight(node, repository)))
         };
@@ -75,11 +75,12 @@ fn find_built_image(interaction: &Interaction) -> BuiltImage<'_> {
 /// Returns whether a node has one of the platforms, which are separated by commas. Variants of architectures
 /// are ignored, such as `v8` in `linux/arm64/v8`.
 fn has_platform(node: &Node, platforms: &str) -> bool {
-    let own = &node.description.platform;
+    let node_platform = &node.description.platform;
     platforms.is_empty()
         || platforms.split(',').any(|platform| {
             let mut parts = platform.split('/');
-            parts.next() == Some(own.os.as_str()) && parts.next() == Some(own.architecture.as_str())
+            parts.next() == Some(node_platform.os.as_str())
+                && parts.next() == Some(node_platform.architecture.as_str())
         })
 }
 

@@ -1,6 +1,7 @@
 //! Relay of frames between a client and an agent. Only the leader relays, because it has the agents'
-//! sessions. Each direction reads only while the other end has room, so no frames accumulate on the
-//! controller. When one end disconnects, the other end is disconnected at once.
+//! sessions. Each direction reads the next frame only after it has passed on the previous one (backpressure),
+//! so no frames accumulate on the controller. When one end disconnects, the other end is disconnected at
+//! once.
 
 use std::{
     sync::{
@@ -62,7 +63,7 @@ pub(super) struct Relay {
     pub(super) core: Arc<Core>,
     pub(super) target: InteractionTarget,
     pub(super) client: mpsc::Sender<Result<ServerFrame, Status>>,
-    /// `None` if the interaction ends with the connection.
+    /// Set if the client is attached to a task. `None` if the interaction ends with the connection.
     pub(super) attachment: Option<Attachment>,
     /// True if the client may only watch the task, so that its signals and the size of its window are
     /// dropped.
@@ -104,7 +105,8 @@ impl Relay {
     ) -> RelayEnd {
         let started = AtomicBool::new(false);
         let mut leadership = self.core.leadership.clone();
-        // The permission ends with this call.
+        // `_push_permission` is a guard that lets the agent push images. It is held until this function
+        // returns.
         let AgentStream { inbound: from_agent, outbound: to_agent, push_permission: _push_permission } =
             agent_stream;
         let error = tokio::select! {
@@ -206,6 +208,7 @@ async fn relay_to_agent(
 ) -> Option<Status> {
     loop {
         match inbound.message().await {
+            // A client that only watches may do nothing but detach (`Leave`). Its other frames are dropped.
             Ok(Some(frame))
                 if is_read_only && !matches!(frame.frame, Some(client_frame::Frame::Leave(_))) => {}
             Ok(Some(frame)) => {
@@ -215,9 +218,10 @@ async fn relay_to_agent(
                 // If the agent has disconnected, `relay_to_client` notices it.
                 let _ = to_agent.send(Ok(StreamData { data: Some(Data::Client(frame)) })).await;
             }
-            // The client has closed its direction, but still receives frames.
+            // The client has closed its direction, but still receives frames. Returning would end the relay.
             Ok(None) => std::future::pending().await,
-            // The gate has ended the client's direction, because the client has lost its rights.
+            // The gate, which authorizes all calls, ends the client's stream this way if the client loses its
+            // rights.
             Err(status) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
                 return Some(status);
             }

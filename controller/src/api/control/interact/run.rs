@@ -1,4 +1,4 @@
-//! Implementation of `wharf run`. One command for the cluster creates a service with a single task, and
+//! Implementation of `wharf run`. One command creates a *run*, which is a service with a single task, and
 //! assigns the task to a node. The task waits for its client, so that the client gets the output from the
 //! first byte on.
 
@@ -43,26 +43,29 @@ pub(super) async fn run(
     inbound: Streaming<ClientFrame>,
 ) -> Result<ResponseStream<ServerFrame>, Status> {
     let core = &call.core;
-    let request = parse_request_id(&run.request_id)?;
+    let request_id = parse_request_id(&run.request_id)?;
     let detach = run.detach;
     let input = run.input;
     let resumable = run.resumable;
     let name = run.name.clone();
     let mut spec = create_spec(run)?;
     let state = core.published.state();
+    // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
     state.qualify_image(&mut spec.template.container.image);
     stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
     stack_spec::check_local_volumes(&state, &spec.template.container)?;
-    assign_owner(call, request, &name, &mut spec).await?;
+    // For a non-admin user, this checks the permissions and labels the run with the user's stack.
+    assign_owner(call, request_id, &name, &mut spec).await?;
     let spec = Arc::new(spec);
     let node = choose_node(core.published.state(), name.clone(), spec.clone()).await;
     let command = Command::Run { name: name.clone(), spec, node };
-    call.propose(request, command).await?;
+    call.propose(request_id, command).await?;
     let service = ServiceName::new(RUN_STACK, &name);
     let state = core.published.state();
     let created = state.service_named(&service);
-    // A repeated request id is answered without a check of its command, which may name another user's run.
+    // If the request id was used before, `propose` succeeds without checking the command. `name` could then
+    // be the run of another user, so check that this client may enter the container.
     if let Some(created) = created {
         check_entry(&state, call.rights(), created, &created.spec.template.container).map_err(refuse)?;
     }
@@ -81,6 +84,7 @@ pub(super) async fn run(
 
 fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
     let mut template: TaskTemplate = run.template.unwrap_or_default().try_into()?;
+    // `lifecycle` marks a standalone container, which another call creates.
     if template.container.lifecycle.is_some() {
         return Err(Status::invalid_argument(
             "template.container.lifecycle: is not possible here; call CreateContainer and start the container",
@@ -100,9 +104,9 @@ fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
 /// Returns the best node for the task, or `None` if no node is suitable now. The task is then created without
 /// a node: the scheduler places it later, and sets the reason why it waits.
 async fn choose_node(state: Arc<State>, name: String, spec: Arc<ServiceSpec>) -> Option<NodeId> {
-    let copy = state.clone();
+    let state_for_decision = state.clone();
     // `None`: the task does not have to be near other containers.
-    let decide = move || choose_container_node(&copy, &name, &spec, None).ok();
+    let decide = move || choose_container_node(&state_for_decision, &name, &spec, None).ok();
     // If the state is large, the decision runs on another thread.
     offload::run_decision(&state, decide).await.flatten()
 }
@@ -115,7 +119,7 @@ struct Owner {
     service: ServiceName,
     /// `None` if the service was removed at once.
     service_id: Option<ServiceId>,
-    /// The client continues with the next leader if this controller fails.
+    /// True if the client continues with the next leader when this controller fails.
     resumable: bool,
     client: mpsc::Sender<Result<ServerFrame, Status>>,
 }
@@ -191,9 +195,10 @@ impl Owner {
         }
     }
 
-    /// Removes the run and sends the error to the client. The removal usually comes first: a controller that
-    /// is stopping exits as soon as its clients have their responses. If the client continues with another
-    /// controller, the run stays for it.
+    /// Gives up on a run whose task has not started: removes the run, and sends `error` to the client.
+    ///
+    /// The run stays if the client is resumable and this controller stops or no longer leads, because the
+    /// client then continues with the next leader.
     async fn abandon(&self, error: Option<Status>) {
         if self.resumable && (self.core.stopping.is_cancelled() || !self.core.is_leading()) {
             if let Some(status) = error {
@@ -201,6 +206,8 @@ impl Owner {
             }
             return;
         }
+        // A stopping controller exits as soon as its clients have their responses, so the removal comes
+        // before the error. If it takes long, the client gets the error anyway, and the removal continues.
         let mut removal = pin!(self.remove_run());
         let is_removed = timeout(REMOVAL_WAIT, &mut removal).await.is_ok();
         if let Some(status) = error {
@@ -265,7 +272,7 @@ impl Owner {
         let mut leadership = self.core.leadership.clone();
         tokio::select! {
             () = abandoned::remove_run(&self.core, &self.caller, &self.service, id) => {}
-            // The client may have continued with the next leader.
+            // A resumable client may have continued with the next leader, so its run must stay.
             _ = leadership.wait_for(|current| !current.leading), if self.resumable => {}
         }
     }

@@ -1,4 +1,10 @@
 //! Finds the running task for an interaction, such as `exec` or `cp`.
+//!
+//! The client gives a `target_name`: the name or id of a service or of a task. A task *has a container*
+//! (`has_container`) if it has a node and is in the state `Starting` or `Running`. Only such a task can be
+//! the target.
+
+use std::sync::Arc;
 
 use tonic::Status;
 
@@ -8,7 +14,7 @@ use super::super::{
 };
 use crate::core::Core;
 use wharf_cluster::{
-    ids::{NodeId, TaskId},
+    ids::{NodeId, ServiceId, TaskId},
     model::{Activity, Task, TaskState},
     state::State,
 };
@@ -55,13 +61,15 @@ pub(super) fn starts_container(what: &What) -> bool {
     }
 }
 
-/// Fails if another service publishes the same port as a container, and one of the two publishes it on every
-/// node, or if another running container has its fixed address. The container's node cannot check this,
-/// because it only knows its own ports and addresses.
+/// Checks that the standalone container `target` can start without a conflict with other nodes. Its own node
+/// cannot check this, because a node only knows its own ports and addresses. Fails if:
+///
+/// * another service publishes the same port, and one of the two publishes it on every node
+/// * another running container has the same fixed IP address
 pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(), Status> {
     let task = target.task.and_then(|id| state.task(id));
     let Some(service) = task.and_then(|task| state.service(task.service)) else { return Ok(()) };
-    // Clients of Docker look for these words.
+    // The messages begin like those of Docker, because Docker's clients search for these words.
     state
         .check_ports(service)
         .map_err(|conflict| Status::failed_precondition(format!("port is already allocated: {conflict}")))?;
@@ -70,69 +78,104 @@ pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(
         .map_err(|conflict| Status::failed_precondition(format!("Address already in use: {conflict}")))
 }
 
-/// Waits until a task that matches `text` is running. Returns at once unless such a task is about to start.
-pub(super) async fn wait_for_start(core: &Core, text: &str) {
-    let must_wait = |state: &State| match ServiceOrTask::find(state, text) {
+/// Waits while the target is about to start. Does not wait for a task for which the scheduler finds no node.
+pub(super) async fn wait_for_start(core: &Core, target_name: &str) {
+    task_start::wait_while(core, |state| {
+        is_about_to_start(state, target_name) && explain_unplaced(state, target_name).is_none()
+    })
+    .await;
+}
+
+/// Returns whether the named task is about to start. For a service, returns whether one of its tasks is about
+/// to start, while none of those that should run has a container yet.
+fn is_about_to_start(state: &State, target_name: &str) -> bool {
+    match ServiceOrTask::find(state, target_name) {
         Ok(ServiceOrTask::Task(id)) => state.task(id).is_some_and(|task| task_start::is_starting(task)),
         Ok(ServiceOrTask::Service(id)) => {
             let is_running = state.tasks_of(id).any(|task| task.is_wanted() && has_container(task));
             !is_running && state.tasks_of(id).any(|task| task_start::is_starting(task))
         }
         Err(_) => false,
-    };
-    task_start::wait_while(core, |state| must_wait(state) && explain_unplaced(state, text).is_none()).await;
+    }
 }
 
-/// Returns why the scheduler finds no node for the service that `text` names, or for the service of the named
-/// task. Returns `None` for the service of `wharf run`, whose clients wait until it has a node.
-fn explain_unplaced(state: &State, text: &str) -> Option<String> {
-    let id = match ServiceOrTask::find(state, text).ok()? {
+/// Returns why the scheduler finds no node for the target's service, or `None` if the lack of a node is no
+/// reason to give up.
+fn explain_unplaced(state: &State, target_name: &str) -> Option<String> {
+    let service_id = match ServiceOrTask::find(state, target_name).ok()? {
         ServiceOrTask::Service(id) => id,
-        ServiceOrTask::Task(id) => state.task(id).filter(|task| task.node.is_none())?.service,
+        ServiceOrTask::Task(id) => {
+            let task = state.task(id)?;
+            if task.node.is_some() {
+                return None;
+            }
+            task.service
+        }
     };
-    let service = state.service(id).filter(|service| !service.is_run())?;
-    if state.tasks_of(id).any(|task| task.node.is_some() && task_start::is_starting(task)) {
+    let service = state.service(service_id)?;
+    // The clients of a single container, as of `wharf run`, keep waiting until it has a node.
+    if service.is_run() {
+        return None;
+    }
+    // Some tasks may lack a node, but one has a node and will start there.
+    if state.tasks_of(service_id).any(|task| task.node.is_some() && task_start::is_starting(task)) {
         return None;
     }
     wharf_cluster::sleep::explain_missing_node(state, service)
 }
 
-/// Returns the running task that matches `text`. If `text` names a service, this is its running task with the
-/// lowest slot.
-pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Status> {
-    let advise = |command: String| {
-        explain_unplaced(state, text).unwrap_or_else(|| format!("to see why, run: {command}"))
-    };
-    let task = match ServiceOrTask::find(state, text)? {
-        ServiceOrTask::Task(id) => {
-            let found = state.task(id).ok_or_else(|| missing_error("task", text))?;
-            // A name means the newest task of its slot. That task may have no container yet because its
-            // predecessor is still stopping. The predecessor is used then.
-            let stopping =
-                || find_tasks(state, text).into_iter().rfind(|task| has_container(task) && !task.lost);
-            if has_container(found) { found } else { stopping().unwrap_or(found) }
-        }
-        ServiceOrTask::Service(id) => {
-            let running = state.tasks_of(id).filter(|task| has_container(task));
-            // A task that stops, or was lost with its node, is chosen only if no other task runs.
-            let running = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id));
-            running.ok_or_else(|| {
-                Status::failed_precondition(match state.service(id).map(|service| state.activity(service)) {
-                    Some(Activity::Asleep) => {
-                        format!("service {text} is asleep; a request wakes it, and so does wharf exec")
-                    }
-                    _ => format!(
-                        "no task of service {text} is running; {}",
-                        advise(format!("wharf get tasks --service {text} --all"))
-                    ),
-                })
-            })?
-        }
+/// Returns the end of an error about a target that does not run: why it finds no node, or else the `command`
+/// that shows the cause.
+fn advise(state: &State, target_name: &str, command: &str) -> String {
+    explain_unplaced(state, target_name).unwrap_or_else(|| format!("to see why, run: {command}"))
+}
+
+/// Returns the task to use if the client has named the task `id`.
+///
+/// A task's name stands for the newest task of its slot. That task may have no container yet, because its
+/// predecessor is still stopping. The predecessor is used then.
+fn choose_task_of_slot<'a>(state: &'a State, id: TaskId, target_name: &str) -> Result<&'a Arc<Task>, Status> {
+    let named_task = state.task(id).ok_or_else(|| missing_error("task", target_name))?;
+    if has_container(named_task) {
+        return Ok(named_task);
+    }
+    // `find_tasks` returns the tasks with this name, oldest first.
+    let predecessor =
+        find_tasks(state, target_name).into_iter().rfind(|task| has_container(task) && !task.lost);
+    Ok(predecessor.unwrap_or(named_task))
+}
+
+/// Returns the task with the lowest slot among a service's tasks that have a container. A task that has to
+/// stop, or was lost with its node, is chosen only if no other task runs.
+fn choose_task_of_service<'a>(
+    state: &'a State,
+    id: ServiceId,
+    target_name: &str,
+) -> Result<&'a Arc<Task>, Status> {
+    let running = state.tasks_of(id).filter(|task| has_container(task));
+    if let Some(task) = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id)) {
+        return Ok(task);
+    }
+    let is_asleep = state.service(id).is_some_and(|service| state.activity(service) == Activity::Asleep);
+    Err(Status::failed_precondition(if is_asleep {
+        format!("service {target_name} is asleep; a request wakes it, and so does wharf exec")
+    } else {
+        let advice = advise(state, target_name, &format!("wharf get tasks --service {target_name} --all"));
+        format!("no task of service {target_name} is running; {advice}")
+    }))
+}
+
+/// Returns the task that handles an interaction with `target_name`, and its node. Fails, with advice for the
+/// user, if that task has no container.
+pub(super) fn find(state: &State, target_name: &str) -> Result<InteractionTarget, Status> {
+    let task = match ServiceOrTask::find(state, target_name)? {
+        ServiceOrTask::Task(id) => choose_task_of_slot(state, id, target_name)?,
+        ServiceOrTask::Service(id) => choose_task_of_service(state, id, target_name)?,
     };
     let name = state.task_name(task);
     let reason = &task.status.message;
-    // The task of a standalone container outlives the container's program. It only ends if the container
-    // cannot be created, or if it is lost with its node.
+    // The task of a standalone container outlives the container's program. So if the task has ended, the
+    // container was either lost with its node, or could not be created.
     if task.is_final() && is_standalone(state, task) && !reason.is_empty() {
         let problem =
             if task.status.state == TaskState::Orphaned { "was lost" } else { "could not be created" };
@@ -146,7 +189,7 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
     Err(Status::failed_precondition(format!(
         "task {name} is not running, its state is {}; {}",
         task.status.state,
-        advise(format!("wharf describe task {name}"))
+        advise(state, target_name, &format!("wharf describe task {name}"))
     )))
 }
 
@@ -169,7 +212,7 @@ mod tests {
     #[test]
     fn clients_interact_with_the_running_task_of_a_slot() {
         let (mut state, running, failed) = create_slot_with_failed_task();
-        let find = |state: &State, text: &str| find(state, text).map(|target| target.task);
+        let find = |state: &State, target_name: &str| find(state, target_name).map(|target| target.task);
         assert_eq!(find(&state, "shop/web.1").unwrap(), Some(running));
         assert!(find(&state, &failed.to_string()).is_err());
         // This also holds while it stops, for example to kill it.

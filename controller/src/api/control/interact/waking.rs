@@ -13,8 +13,12 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{Interaction, interaction::What};
 
-/// Returns a lease if an interaction works in a service that can sleep, and the client may enter that
-/// service. A sleeping service is healthy afterwards, unless its start fails or takes too long.
+/// Wakes the target's service, waits for it to start, and returns the lease that keeps it awake. Returns
+/// `None` without waking anything if:
+///
+/// * the interaction needs no running container
+/// * the service is unknown or never sleeps
+/// * the client may not enter the service's containers (`check_entry`)
 pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &Interaction) -> Option<Lease> {
     if !interaction.what.as_ref().is_some_and(needs_container) {
         return None;

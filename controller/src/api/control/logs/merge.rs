@@ -35,25 +35,32 @@ async fn read_group(group: &[TaskLog], client: &Client) {
     }
 }
 
+/// Sends the lines of several sorted logs in the order of their timestamps (a k-way merge).
 async fn merge_lines(mut logs: Vec<Lines>, client: &Client) {
+    // The next unsent line of each log, or `None` if that log has ended.
     let mut next_lines: Vec<Option<Result<LogEntry, Status>>> = Vec::with_capacity(logs.len());
-    // Sort key of the next line of each log, with the number of the log. The smallest key comes first.
-    let mut order = BinaryHeap::new();
-    for (number, log) in logs.iter_mut().enumerate() {
-        let line = log.recv().await;
-        order.extend(line.as_ref().map(|line| Reverse((sort_key(line), number))));
-        next_lines.push(line);
+    // Min-heap with one entry for each of these lines: its sort key, and the index of its log.
+    let mut heap = BinaryHeap::new();
+    for (index, log) in logs.iter_mut().enumerate() {
+        let first_line = log.recv().await;
+        if let Some(line) = &first_line {
+            heap.push(Reverse((sort_key(line), index)));
+        }
+        next_lines.push(first_line);
     }
-    while let Some(Reverse((_, number))) = order.pop() {
-        let Some(line) = next_lines[number].take() else { continue };
+    while let Some(Reverse((_, index))) = heap.pop() {
+        let Some(line) = next_lines[index].take() else { continue };
         let is_partial = matches!(&line, Ok(entry) if entry.partial);
         if client.send(line).await.is_err() {
             return;
         }
-        next_lines[number] = logs[number].recv().await;
-        // The rest of a long line follows before the lines of other tasks.
-        let next_key = |line| if is_partial { 0 } else { sort_key(line) };
-        order.extend(next_lines[number].as_ref().map(|line| Reverse((next_key(line), number))));
+        next_lines[index] = logs[index].recv().await;
+        if let Some(next_line) = &next_lines[index] {
+            // A long line arrives in parts. The smallest key keeps the lines of other tasks from splitting
+            // it.
+            let key = if is_partial { 0 } else { sort_key(next_line) };
+            heap.push(Reverse((key, index)));
+        }
     }
 }
 

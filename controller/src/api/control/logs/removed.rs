@@ -23,7 +23,8 @@ const MAX_STREAMS: usize = 16;
 /// Longest name in bytes for which the nodes are asked.
 const MAX_NAME_LENGTH: usize = 1024;
 
-/// Returns the logs that a name means, as far as the user may read them.
+/// Returns the logs of the removed tasks that match the name of a service or task, as far as the user may
+/// read them.
 pub(super) async fn find_logs(
     sessions: &Sessions,
     state: &State,
@@ -47,24 +48,28 @@ pub(super) fn describe_gap(found: &RemovedLogs) -> Option<String> {
 /// reads the groups concurrently, and the logs within a group sequentially. The logs of one slot on a node
 /// share a group, because their tasks ran one after the other. `logs` must be in the order of their tasks.
 pub(super) fn group_logs<'a>(logs: &'a [RemovedLog], request: &LogsRequest) -> Vec<Vec<&'a RemovedLog>> {
-    let (tail, since) = request
-        .continuation
-        .as_ref()
-        .map_or((request.tail, request.since), |first| (first.tail, first.since));
+    // If the client continues a broken stream, `continuation` has the limits of its original request.
+    let (tail, since) = match &request.continuation {
+        Some(original) => (original.tail, original.since),
+        None => (request.tail, request.since),
+    };
+    // The logs by node and task name. All tasks of a slot have the same name.
     let mut slots: BTreeMap<(&str, &str), Vec<&RemovedLog>> = BTreeMap::new();
+    // A task that was removed before `since` has no newer lines.
     for log in logs.iter().filter(|log| log.removed >= since) {
         slots.entry((&log.node_id, &log.task)).or_default().push(log);
     }
+    // The slots of each node are distributed round-robin over its groups.
     let mut groups: BTreeMap<(&str, usize), Vec<&RemovedLog>> = BTreeMap::new();
-    for (number, ((node, _), logs)) in slots.into_iter().enumerate() {
+    for (slot_index, ((node, _), slot_logs)) in slots.into_iter().enumerate() {
         // Each log has at least one line, so the last `tail` logs of a slot suffice. With `until`, they may
         // not, because all their lines could be too new.
         let needed_logs = match tail {
             Some(tail) if request.until == 0 => usize::try_from(tail).unwrap_or(usize::MAX),
             _ => usize::MAX,
         };
-        let skipped = logs.len().saturating_sub(needed_logs);
-        groups.entry((node, number % MAX_STREAMS)).or_default().extend(&logs[skipped..]);
+        let skipped = slot_logs.len().saturating_sub(needed_logs);
+        groups.entry((node, slot_index % MAX_STREAMS)).or_default().extend(&slot_logs[skipped..]);
     }
     groups.into_values().collect()
 }

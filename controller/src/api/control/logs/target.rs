@@ -33,7 +33,8 @@ impl ServiceOrTask {
 
     /// Returns whether no task has started yet and one is about to start.
     pub(super) fn is_waiting_for_first_task(self, state: &State) -> bool {
-        // The reason why a task has no node, such as a dependency, is stored with its service.
+        // A task for which the scheduler has recorded an obstacle, such as an unmet dependency, will not
+        // start soon. The obstacle is stored with the service, and not with the task.
         let is_unplaced = |task: &Task| {
             task.node.is_none()
                 && state
@@ -70,6 +71,7 @@ impl ServiceOrTask {
                 let text = "the service is asleep; a request wakes it, and so does wharf exec";
                 Some(note(&state.service(id)?.name.to_string(), "", text))
             }
+            // A job that was rolled back is not run again for its previous version, so it has no tasks.
             ServiceOrTask::Service(id) if state.service(id)?.skips_run() => {
                 let name = state.service(id)?.name.to_string();
                 let text = format!(

@@ -63,13 +63,13 @@ impl TaskLog {
     pub(super) async fn follow(&self, client: &Client) {
         let mut request = self.request.clone();
         let mut last_sent = 0;
-        let mut has_noted = false;
+        let mut has_reported_interruption = false;
         loop {
-            let previous = last_sent;
+            let last_sent_before = last_sent;
             let node = self.find_node();
             let result = self.read_stream(request.clone(), &mut last_sent, client).await;
-            if last_sent > previous {
-                has_noted = false;
+            if last_sent > last_sent_before {
+                has_reported_interruption = false;
                 // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of
                 // lines are in nanoseconds.
                 request.tail = None;
@@ -81,8 +81,8 @@ impl TaskLog {
                 StreamResult::Complete | StreamResult::ClientGone => return,
                 StreamResult::Interrupted(reason) => {
                     // Further attempts that bring no new line do not repeat the note.
-                    if !has_noted {
-                        has_noted = true;
+                    if !has_reported_interruption {
+                        has_reported_interruption = true;
                         self.send_note(client, &reason).await;
                     }
                 }
@@ -108,8 +108,8 @@ impl TaskLog {
         client: &Client,
     ) -> StreamResult {
         let state = self.core.published.state();
-        let kept_at = self.removed.as_ref().map(|(_, node)| *node);
-        let Some(node) = kept_at.or_else(|| state.task(self.task)?.node) else {
+        let node_of_removed_task = self.removed.as_ref().map(|(_, node)| *node);
+        let Some(node) = node_of_removed_task.or_else(|| state.task(self.task)?.node) else {
             return StreamResult::Interrupted("the task was removed".to_owned());
         };
         let (name, node_name) = self.names(&state);
@@ -124,6 +124,8 @@ impl TaskLog {
         loop {
             match stream.inbound.message().await {
                 Ok(Some(StreamData { data: Some(Data::Log(entry)) })) => {
+                    // `since` has only millisecond precision, so a reopened stream can repeat lines. 0 means
+                    // that none was sent yet.
                     if skip_until > 0 && entry.at <= skip_until {
                         continue;
                     }

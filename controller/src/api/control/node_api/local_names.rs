@@ -67,22 +67,33 @@ pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> Strin
     if state.volume(&own).is_some() {
         return own;
     }
-    // A machine that has joined again can have another name than before. Its disk still has the data of its
-    // users.
-    let hostname = state.node(node).map(|node| node.description.hostname.as_str());
-    let is_of_known_node = |name: &str| state.nodes().any(|node| is_created_on(name, &node.name));
-    let is_from_earlier_name = |volume: &&Arc<Volume>| {
-        local_name(&volume.name) == name
-            && creating_node(&volume.name)
-                .is_some_and(|creator| Some(creator) == hostname || !is_of_known_node(&volume.name))
-            && has_data(state, node, volume)
-    };
-    let existing = state.volumes().find(is_from_earlier_name).or_else(|| state.volume(name));
+    let existing = find_volume_from_earlier_name(state, node, name).or_else(|| state.volume(name));
     existing.map_or(own, |volume| volume.name.to_string())
 }
 
-/// Returns whether containers of a node's users may use a volume: it is on this node, or it is not a declared
-/// volume of a stack and either a network file system or on no node yet.
+/// Returns the volume that this machine's users created as `name` while the node had another name. A machine
+/// that joins again can get a new node name, but its disk still has the data of its users.
+fn find_volume_from_earlier_name<'a>(state: &'a State, node: NodeId, name: &str) -> Option<&'a Arc<Volume>> {
+    let hostname = state.node(node).map(|node| node.description.hostname.as_str());
+    // The node in a stored name may be an earlier name of this machine if it is the machine's host name, or
+    // if no present node has that name.
+    let may_be_from_this_machine = |volume_name: &str| {
+        let Some(creator) = creating_node(volume_name) else { return false };
+        Some(creator) == hostname || !state.nodes().any(|other| is_created_on(volume_name, &other.name))
+    };
+    state.volumes().find(|volume| {
+        local_name(&volume.name) == name
+            && may_be_from_this_machine(&volume.name)
+            && has_data(state, node, volume)
+    })
+}
+
+/// Returns whether containers of a node's users may use a volume. They may use any volume on this node.
+/// Another volume must meet all of these conditions:
+///
+/// * it is on no node yet, or it is shared by all nodes (a network file system)
+/// * no stack's Compose file declares it
+/// * the users of another node have not created it
 pub(super) fn may_use_volume(state: &State, node: NodeId, volume: &Volume) -> bool {
     if volume.nodes.contains_key(&node) {
         return true;

@@ -94,6 +94,7 @@ impl NodeScope {
             | Event::TaskDisconnected { id, .. } => {
                 state.task(*id).is_none_or(|task| task.node == Some(self.0))
             }
+            // These events concern tasks that have no node yet.
             Event::TaskCreated { .. } | Event::TaskPending { .. } | Event::UnplacedExplained { .. } => false,
             _ => true,
         }
@@ -134,7 +135,8 @@ impl NodeScope {
             Object::Node(node) => is_own_node(&node.id),
             Object::Task(task) => {
                 let service = || task.service_id.parse().ok().and_then(|id| state.service(id));
-                // `listed` contains settings of the service.
+                // `listed` contains settings of the service, so a task with this field needs a readable
+                // service.
                 let may_read_settings =
                     || service().is_some_and(|service| self.may_read_service(state, service));
                 is_own_node(&task.node_id) && (task.listed.is_none() || may_read_settings())
@@ -142,6 +144,8 @@ impl NodeScope {
             Object::Service(service) => self.restrict_service(state, service),
             Object::Volume(volume) => {
                 volume.used_by.retain(|service| self.has_tasks_of(state, service));
+                // `homes` are the nodes whose data the volume's tasks use. `copies` are other nodes with its
+                // data.
                 let is_on_node =
                     volume.homes.iter().chain(&volume.copies).any(|home| is_own_node(&home.node_id));
                 // A volume that is on no node yet is shown only if it is shared or the node's own. Any other
@@ -154,8 +158,10 @@ impl NodeScope {
             }
             Object::Network(network) => {
                 network.services.retain(|member| self.has_tasks_of(state, &member.service));
+                // `parts` lists the subnet of each node that is in the network.
                 network.parts.retain(|part| is_own_node(&part.node_id));
-                (!network.parts.is_empty() && !is_of_other_node(state, self.0, &network.name))
+                let is_on_node = !network.parts.is_empty();
+                (is_on_node && !is_of_other_node(state, self.0, &network.name))
                     || self.shows_network(state, &network.name)
             }
             _ => false,
@@ -180,8 +186,10 @@ impl NodeScope {
         !templates.is_empty()
     }
 
-    /// Returns whether containers of the node's users may join a network, even if no task on the node uses it
-    /// yet. A bridge network still connects only containers of the same node.
+    /// Returns whether the node's socket offers a network to its users, even if no task on the node uses it
+    /// yet. The network must be attachable, or a bridge network of no stack, which connects only containers
+    /// of the same node. Networks of another node's users, and of the cluster's Compose projects, are never
+    /// offered.
     pub(super) fn shows_network(self, state: &State, name: &str) -> bool {
         if is_of_other_node(state, self.0, name) {
             return false;
@@ -191,12 +199,13 @@ impl NodeScope {
         (network.spec.attachable || is_undeclared_bridge) && !is_of_cluster_project(name, network)
     }
 
-    /// Fails if containers of the node's users may not join a network: they could claim names there, such as
-    /// the name of another container's database. Without a network of this name, the command fails.
+    /// Fails if containers of the node's users may not join a network. In a foreign network, they could claim
+    /// DNS names, such as the name of another container's database. An unknown network passes, because the
+    /// command then fails by itself.
     pub(super) fn check_network(self, state: &State, name: &str) -> Result<(), Status> {
         let Some(network) = state.network(name) else { return Ok(()) };
         let is_of_project = is_of_cluster_project(name, network);
-        // Containers that the cluster has placed on this node use the network.
+        // A network is also allowed if containers that the cluster has placed on this node already use it.
         let is_on_node =
             !is_of_other_node(state, self.0, name) && !is_of_project && network.nodes.contains_key(&self.0);
         if is_on_node || self.shows_network(state, name) {
@@ -233,6 +242,7 @@ impl NodeScope {
             return Err(Status::permission_denied("a node may not use the endpoint of the cluster"));
         }
         container.networks.keys().try_for_each(|name| self.check_network(state, name))?;
+        // `beside` names the containers whose namespaces or volumes the new container uses.
         if let Some(other) = request.beside.iter().find(|other| !self.has_tasks_of(state, other)) {
             return Err(Status::not_found(format!("there is no container {other} on this node")));
         }
@@ -256,34 +266,43 @@ impl NodeScope {
             let Some(mount::Kind::Volume(VolumeMount { name: Some(name), .. })) = &mut mount.kind else {
                 continue;
             };
-            let is_shared = |other: &&model::Service| {
+            let has_same_mount = |other: &&model::Service| {
                 let mounts = &other.spec.template.container.mounts;
                 mounts
                     .iter()
                     .any(|known| known.target == mount.target && known.volume_name() == Some(name.as_str()))
             };
-            if !others.iter().any(is_shared) {
+            if !others.iter().any(has_same_mount) {
                 *name = find_volume_name(state, self.0, name);
             }
-            let known = state.volume(name);
-            // The same project at the cluster's endpoint would write to the volume, too.
-            let project = container.labels.get(PROJECT_LABEL);
-            if let Some(project) = project
-                && known.is_some_and(|volume| volume.spec.labels.get(PROJECT_LABEL) == Some(project))
-                && !is_own(state, self.0, name)
-            {
-                let message = format!(
-                    "volume {name} belongs to the cluster's Compose project {project}: choose another name for this project"
-                );
-                return Err(conflict(message));
-            }
-            let is_allowed = match known {
-                Some(volume) => may_use_volume(state, self.0, volume),
-                None => is_own(state, self.0, name),
-            };
-            if !is_allowed {
-                return Err(Status::permission_denied(format!("volume {name} is not on this node")));
-            }
+            self.check_volume_use(state, name, container.labels.get(PROJECT_LABEL))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a new container may not mount the volume with this stored name. `project` is the container's
+    /// Compose project, if it has one.
+    fn check_volume_use(self, state: &State, name: &str, project: Option<&String>) -> Result<(), Status> {
+        let existing = state.volume(name);
+        // A Compose project of the same name may run at the cluster's endpoint of Docker's API. Its volume is
+        // refused, because both projects would write to it.
+        if let Some(project) = project
+            && existing.is_some_and(|volume| volume.spec.labels.get(PROJECT_LABEL) == Some(project))
+            && !is_own(state, self.0, name)
+        {
+            let message = format!(
+                "volume {name} belongs to the cluster's Compose project {project}: choose another name for this project"
+            );
+            return Err(conflict(message));
+        }
+        let is_allowed = match existing {
+            Some(volume) => may_use_volume(state, self.0, volume),
+            // A missing volume will be created, which the node's users may do only under a name of their
+            // node.
+            None => is_own(state, self.0, name),
+        };
+        if !is_allowed {
+            return Err(Status::permission_denied(format!("volume {name} is not on this node")));
         }
         Ok(())
     }
@@ -307,7 +326,8 @@ impl NodeScope {
     pub(super) fn check_container(self, state: &State, service: &str) -> Result<(), Status> {
         let id = find_service(state, service)?;
         let is_run = state.service(id).is_some_and(|service| service.spec.run.is_some());
-        // A run has no task only while it is being removed.
+        // `all` also accepts a run without a task. That is harmless, because such a run is already being
+        // removed.
         let is_on_node = state.tasks_of(id).all(|task| task.node == Some(self.0));
         if is_run && is_on_node {
             return Ok(());
@@ -344,12 +364,15 @@ impl NodeScope {
     pub(super) fn check_volume_removal(self, state: &State, name: &str) -> Result<(), Status> {
         let volume = state.volume(name).ok_or_else(|| missing_error("volume", name))?;
         let is_elsewhere = volume.nodes.keys().any(|node| *node != self.0);
-        // `docker compose down -v` removes volumes by name, and continues after this error.
+        // `docker compose down -v` removes volumes by name, and so can hit the volume of a project with the
+        // same name at the cluster's endpoint. This is reported as a conflict, because Compose continues
+        // after that error.
         if volume.spec.labels.contains_key(PROJECT_LABEL) && !is_own(state, self.0, name) {
             let message = format!("volume {name} belongs to a Compose project of the cluster");
             return Err(conflict(message));
         }
-        // This includes volumes that came from another node, or from an earlier name of this node.
+        // Besides the node's own volumes, this accepts those that users created at another node, or under an
+        // earlier name of this node, if their data is here. `is_elsewhere` excludes data on other nodes.
         let is_of_node =
             is_own(state, self.0, name) || (creating_node(name).is_some() && !volume.nodes.is_empty());
         if !is_of_node || is_elsewhere || is_declared(volume.stack.as_deref()) {
