@@ -34,10 +34,11 @@ use wharf_cluster::{ids::ControllerId, level::Level};
 /// Delay before a read is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// State that is shared between the parts of a running controller.
+/// State that is shared between the parts of a running controller. It dereferences to [`CoreFields`].
 ///
-/// The type of the box hides the types of the fields. Otherwise, the compiler would check for each request
-/// handler whether all of them can be shared between threads, which takes a third of its time for this crate.
+/// The trait object hides the types of the fields, only to speed up builds. Otherwise, the compiler would
+/// check for each request handler whether all fields are `Send` and `Sync`, which takes a third of its time
+/// for this crate.
 pub struct Core(Box<dyn Deref<Target = CoreFields> + Send + Sync>);
 
 impl Deref for Core {
@@ -50,6 +51,8 @@ impl Deref for Core {
 
 impl From<CoreFields> for Core {
     fn from(fields: CoreFields) -> Self {
+        // The inner box implements `Deref<Target = CoreFields>`. The outer box turns it into the trait
+        // object.
         Core(Box::new(Box::new(fields)))
     }
 }
@@ -80,7 +83,7 @@ pub struct CoreFields {
     pub(crate) peer_search: Arc<PeerSearch>,
     /// Configurable intervals and timeouts.
     pub timings: Timings,
-    /// Cancelled when this controller stops. Ends tasks that run for ever.
+    /// Cancelled when this controller stops. Ends the tokio tasks that would otherwise run forever.
     pub stopping: CancellationToken,
     /// Key that encrypts secrets.
     pub vault: Vault,
@@ -114,7 +117,7 @@ impl Core {
     /// When no leader with a quorum confirms the read in time.
     pub async fn read_latest(&self) -> Result<View, Status> {
         let deadline = self.leader_timeout.deadline();
-        // Without a leader for longer than the timeout, requests fail at once.
+        // The deadline has already passed if no leader has been known for longer than the timeout.
         if deadline <= Instant::now() {
             return Err(no_leader_error());
         }

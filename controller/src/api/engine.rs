@@ -98,8 +98,11 @@ pub(crate) async fn serve(
             stopping.run_until_cancelled(served).await;
         }
     };
-    let shared = serve_tcp(endpoint.clone(), from_grpc_port, &stopping);
-    tokio::join!(tcp, shared, socket, stopping.run_until_cancelled(endpoint.forget_idle_clients())).0
+    let grpc_port = serve_tcp(endpoint.clone(), from_grpc_port, &stopping);
+    let cleanup = stopping.run_until_cancelled(endpoint.forget_idle_clients());
+    // Only the TCP port can fail.
+    let (tcp_result, ..) = tokio::join!(tcp, grpc_port, socket, cleanup);
+    tcp_result
 }
 
 async fn serve_tcp(endpoint: Arc<Endpoint>, mut connections: TlsIncoming, stopping: &CancellationToken) {

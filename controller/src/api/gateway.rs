@@ -49,10 +49,12 @@ impl GatewayService {
     /// Connects to the registry with this name in image names, if it is the cluster's own.
     async fn connect_to_registry(&self, host: &str) -> Result<TcpStream, Status> {
         // Only admins and registries change these settings, so a caller cannot choose an address.
-        let is_in = |state: &State| {
+        let lists_host = |state: &State| {
             state.registries().any(|registry| *registry.host == *host || registry.moved_to() == Some(host))
         };
-        let is_listed = is_in(&self.core.published.state()) || is_in(&self.core.read_latest().await?.state);
+        // This controller's state may lag behind, so the latest state is read before the host is refused.
+        let is_listed =
+            lists_host(&self.core.published.state()) || lists_host(&self.core.read_latest().await?.state);
         if !is_listed {
             return Err(Status::failed_precondition(format!(
                 "the cluster has no registry {host:.300}; if that is its own, an admin runs: wharf registry set {host:.300} --cache"
@@ -110,12 +112,13 @@ impl GatewayApi for GatewayService {
         let mut registry = self.connect_to_registry(&host).await?;
         let (mut client, responses) = open_tunnel(request.into_inner());
         let copy = async move {
-            // The client sees a broken connection, and repeats its request.
+            // An error needs no handling: the client sees a broken connection, and repeats its request.
             let _ = copy_bidirectional(&mut client, &mut registry).await;
         };
         let copy = tokio::spawn(self.core.stopping.clone().run_until_cancelled_owned(copy));
-        // When the caller loses its permissions, the access gate drops the response stream. The stream owns
-        // the copy task and the permit, so that this also ends the other direction.
+        // When the caller loses its permissions, the gate that authorizes calls drops the response stream.
+        // The closure makes that stream own the copying tokio task and the permit, so that dropping it also
+        // ends the other direction.
         let held = (AbortOnDropHandle::new(copy), permit);
         Ok(Response::new(Box::pin(responses.map(move |response| {
             let _held = &held;
@@ -123,6 +126,8 @@ impl GatewayApi for GatewayService {
         }))))
     }
 
+    /// Adds host names or addresses to this controller's certificate, and asks the other controllers to do
+    /// the same.
     async fn add_controller_names(
         &self,
         request: Request<AddControllerNamesRequest>,
@@ -137,8 +142,8 @@ impl GatewayApi for GatewayService {
         let names: Result<Vec<_>, _> =
             message.names.iter().map(|name| SubjectName::from_address(name)).collect();
         let names = names.map_err(|error| Status::invalid_argument(format!("names: {error}")))?;
-        let own = &self.core.own_certificate.cell;
-        let has_all_names = || names.iter().all(|name| own.get().leaf().names.contains(name));
+        let own_credentials = &self.core.own_certificate.cell;
+        let has_all_names = || names.iter().all(|name| own_credentials.get().leaf().names.contains(name));
         let is_new = !has_all_names();
         update_own_certificate(&self.core, &names);
         if !has_all_names() {
@@ -151,7 +156,7 @@ impl GatewayApi for GatewayService {
             audit::record_later(&self.core, call.attribute(audit::describe("certificate.names", object)));
         }
         if !caller.is_forwarded() {
-            // A load balancer or a DNS name can lead to any controller.
+            // A load balancer or a DNS name can lead to any controller, so all of them need the names.
             let ids: Vec<ControllerId> =
                 self.core.published.state().controllers().map(|controller| controller.id).collect();
             let mut calls = Vec::new();

@@ -137,7 +137,8 @@ impl IdentityService {
         if description.hostname.is_empty() {
             description.hostname.clone_from(&request.name);
         }
-        // The agent may be newer than the cluster. Its session reports the rest when the level has risen.
+        // The agent may be newer than the cluster, so fields above the cluster's feature level are dropped.
+        // The agent reports them in its session once the level has risen.
         let description = description.lowered_to(self.core.published.state().level());
         let command = Command::RegisterNode { description };
         match self.core.proposer.propose(Some(request_id), command).await?.reply {
@@ -213,8 +214,8 @@ async fn check_registry_names(
         let Some(name) = SubjectName::from_address(address).ok().filter(|name| names.contains(name)) else {
             continue;
         };
-        let is_same_machine = |own: SocketAddr| own.ip().to_canonical() == remote;
-        if !tokio::net::lookup_host(address).await.is_ok_and(|mut found| found.any(is_same_machine)) {
+        let is_request_origin = |resolved: SocketAddr| resolved.ip().to_canonical() == remote;
+        if !tokio::net::lookup_host(address).await.is_ok_and(|mut found| found.any(is_request_origin)) {
             return Err(Status::permission_denied(format!(
                 "{name} is the address of a controller, and this request comes from {remote}; if the registry runs on that \
                  controller's machine, use --join with 127.0.0.1 and the controller's port"
@@ -244,11 +245,14 @@ fn admit_registry(state: &State, request: &JoinRequest) -> Result<Member, Status
         .map(|name| SubjectName::from_address(name))
         .collect::<Result<_, _>>()
         .map_err(|error| Status::invalid_argument(format!("names: {error}")))?;
-    // A revoked identity must not come back to life when its machine joins again.
+    // A machine that joins again under a revoked name gets a new id, so that the revoked identity stays
+    // invalid.
     let mut id = request.name.clone();
     let mut number = 1;
     while state.is_revoked(HolderRole::Registry, &id) {
         number += 1;
+        // For example `registry-2`. The name is cut, so that the suffix fits within the length limit of an
+        // id.
         id = format!("{:.56}-{number}", request.name);
     }
     Ok(Member { id, raft_id: 0, names })
@@ -274,7 +278,7 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
     if is_member {
         return Ok(());
     }
-    // The data directory of an agent has its volumes.
+    // The data directory of an agent contains its volumes, so agents get advice that protects these.
     let advice = match identity.role {
         Role::Agent => "run `wharf-agent reset`, which asks before it deletes volumes,",
         _ => "move its data directory away",
@@ -286,6 +290,8 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
 
 #[tonic::async_trait]
 impl IdentityApi for IdentityService {
+    /// Checks the join token, admits the member, and records the outcome in the audit log. A failed request
+    /// has no identity, so its audit entry has the user name `""`.
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let remote = Caller::from_extensions(&request)?.remote_address();
         let request = request.into_inner();
@@ -384,6 +390,7 @@ impl IdentityApi for IdentityService {
         if !sent_key.is_empty() {
             let key =
                 Key::from_bytes(sent_key).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            // A former leader must not replace the key that a later leader has sent.
             let is_outdated = *term < self.core.leadership.borrow().term;
             if is_cluster_key(&key) && !is_outdated {
                 self.core.vault.save_key(key, *term).map_err(|error| {

@@ -31,7 +31,7 @@ impl RaftService {
         let id: Option<ControllerId> = peer.and_then(|identity| identity.id.parse().ok());
         let id =
             id.ok_or_else(|| Status::permission_denied("the certificate does not belong to a controller"))?;
-        // A controller that is joining is not a member yet, and is accepted.
+        // A sender outside the Raft group is either removed or still joining. Only the former is rejected.
         if !self.core.raft.status().borrow().has_member(id.0) {
             self.core.peers.reject_removed(id)?;
         }
@@ -83,6 +83,7 @@ impl RaftApi for RaftService {
         let core = &self.core;
         core.peer_search.record_call(from, request.into_inner().address, now);
         let status = core.raft.status().borrow().clone();
+        // How long this controller's last period without a leader lasted, and how long ago that was.
         let (leaderless_time, leaderless_age) = core.leader_timeout.find_last_outage().unwrap_or_default();
         Ok(Response::new(Greeting {
             id: core.id.0,

@@ -39,6 +39,7 @@ impl RegistryApi for RegistryService {
     ) -> Result<Response<ImagesInUse>, Status> {
         let state = self.core.read_latest().await?.state;
         let images = state.images_in_use().into_iter().map(str::to_owned).collect();
+        // A preview is a temporary stack for a Git branch. Registries delete the images of expired previews.
         let expired_previews = list_expired_previews(&state)
             .map(|(source, stack)| ExpiredPreview { source: source.to_owned(), stack: stack.to_owned() })
             .collect();
@@ -101,7 +102,9 @@ impl RegistryApi for RegistryService {
     }
 }
 
-/// Returns what a user may do in a repository, or why the user has no access at all.
+/// Returns what a user may do in a repository. `Err` means that the user has no access at all. `Ok` with a
+/// `refusal` means that the user may read, but may not write to `repository`. An empty `repository` checks no
+/// write.
 fn find_rights(
     state: &State,
     user: &User,

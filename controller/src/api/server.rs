@@ -81,29 +81,31 @@ pub(crate) async fn serve(
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());
     let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
-    let (members, anonymous) = incoming.split(|stream| stream.peer().leaf().is_some());
-    let (peers, members) = members.split(ServerStream::is_for_raft);
+    // `split` returns the connections that meet the condition, and the remaining ones.
+    let (authenticated, anonymous) = incoming.split(|stream| stream.peer().leaf().is_some());
+    let (peers, api_clients) = authenticated.split(ServerStream::is_for_raft);
     // Clients of gRPC choose HTTP/2 in the handshake. Docker's clients choose HTTP/1.1 or nothing.
     let is_for_docker: fn(&ServerStream) -> bool =
         if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
-    let (docker_clients, members) = members.split(is_for_docker);
+    let (docker_clients, grpc_clients) = api_clients.split(is_for_docker);
     let stopped = || core.stopping.clone().cancelled_owned();
     // Raft connections are served on the replica's own thread. On the main runtime, their messages would
     // queue behind the sessions of thousands of nodes for longer than the election timeout. This server ends
     // with the replica at the latest.
     let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
     core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
-    let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
-    let anonymous = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
-    let grpc = async { tokio::try_join!(members, anonymous).context("the server failed") };
+    let main_server = grpc_server().serve_with_incoming_shutdown(gate.clone(), grpc_clients, stopped());
+    let anonymous_server = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
+    let grpc = async { tokio::try_join!(main_server, anonymous_server).context("the server failed") };
     let endpoint = engine::serve(engine, docker, docker_clients, &credentials, stopping).err_into();
     let metrics = metrics::serve(collector, console, metrics_port).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())
 }
 
-/// Returns the channel through which Docker's API and the console call this controller. Their calls name a
-/// client, and pass the gate.
+/// Returns the in-process channel through which Docker's API and the console call this controller. Their
+/// calls pass the gate too. The marker `OwnEndpoint` tells the gate that it may trust the header in which
+/// they name their client.
 fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
     let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
     wharf_engine::local_channel(Gate::new(list_own_services(core), core.clone()).map_request(

@@ -35,12 +35,12 @@ static INSTRUMENTS: LazyLock<Option<Instruments>> = LazyLock::new(|| {
     })
 });
 
-/// Records a call. `path` is `None` if the gate has refused it.
+/// Records a gRPC call. `path` is `None` if the call was refused during authorization.
 pub(crate) fn record_call(path: Option<&str>, response: &http::HeaderMap, duration: Duration) {
     let Some(instruments) = &*INSTRUMENTS else { return };
     let code = response.get("grpc-status").map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-    // Callers choose the path, and must not be able to create new series with it. With these codes, the path
-    // may not be that of a real method.
+    // Clients choose the path, and must not be able to create any number of series with it. With these codes,
+    // the path may not be that of a real method, so such calls share the label `other`.
     let method = match code {
         Code::Unimplemented | Code::Unavailable | Code::ResourceExhausted => "other",
         _ => path.and_then(|path| path.strip_prefix("/wharf.v1.")).unwrap_or("other"),
@@ -74,11 +74,15 @@ fn name_code(code: Code) -> &'static str {
 }
 
 pub(crate) fn record_disk_write(duration: Duration) {
-    INSTRUMENTS.iter().for_each(|instruments| instruments.disk_writes.observe(duration.as_secs_f64()));
+    if let Some(instruments) = &*INSTRUMENTS {
+        instruments.disk_writes.observe(duration.as_secs_f64());
+    }
 }
 
 pub(crate) fn record_scheduling(duration: Duration) {
-    INSTRUMENTS.iter().for_each(|instruments| instruments.scheduling.observe(duration.as_secs_f64()));
+    if let Some(instruments) = &*INSTRUMENTS {
+        instruments.scheduling.observe(duration.as_secs_f64());
+    }
 }
 
 /// Returns all series in the text format, with the name of this controller as a label.

@@ -54,7 +54,7 @@ pub enum StartMode {
         /// Context files.
         contexts: Vec<PathBuf>,
     },
-    /// Fail: the controller is expected to have data.
+    /// Do not initialize the directory: the controller is expected to have data, and fails to start without.
     Existing {
         /// Addresses of other controllers, in case they have changed.
         addresses: Vec<String>,
@@ -78,7 +78,7 @@ pub struct Timings {
     pub heartbeat: Duration,
     /// Number of consecutive missed heartbeats after which a node is down.
     pub missed_heartbeats: u32,
-    /// The same number for a node whose machine does not acknowledge packets either.
+    /// Replaces `missed_heartbeats` for a node whose machine does not even acknowledge TCP packets.
     pub missed_if_unreachable: u32,
     /// If many nodes vanish at once, the likely cause is the network. They count as down only after no node
     /// has changed its state for this long.
@@ -100,7 +100,7 @@ impl Default for Timings {
 }
 
 /// Up to this many nodes, the configured heartbeat interval is used. With more nodes the interval grows, so
-/// that the leader never receives more heartbeats a second.
+/// that the leader never receives more heartbeats per second than from this many nodes.
 const NODES_AT_FULL_RATE: usize = 1000;
 
 impl Timings {

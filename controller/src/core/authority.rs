@@ -55,9 +55,9 @@ pub(crate) fn generate_token_secrets() -> Result<BTreeMap<JoinRole, String>, Key
     JOIN_ROLES.into_iter().map(|role| Ok((role, TokenSecret::generate()?.reveal()))).collect()
 }
 
-/// Returns the request id of a joining member. All attempts of a member have the same id, because the member
-/// keeps its key. Nobody else gains anything by using the id, because the resulting certificate is useless
-/// without that key.
+/// Derives the request id of a joining member from its public key. A member keeps its key, so all its
+/// attempts have the same id and are applied once. Nobody else gains anything by using the id, because the
+/// resulting certificate is useless without the private key.
 ///
 /// # Errors
 /// When the certificate request is invalid.
@@ -126,7 +126,7 @@ pub const JOIN_ROLES: [JoinRole; 3] = [JoinRole::Agent, JoinRole::Controller, Jo
 #[must_use]
 pub fn list_tokens(state: &State) -> Vec<IssuedToken> {
     let known_token = |role, secret: &str, expires| {
-        // An invalid secret matches no request.
+        // A stored secret that cannot be parsed is left out, so that no request matches it.
         Some(IssuedToken { role, secret: secret.parse().ok()?, expires })
     };
     JOIN_ROLES

@@ -74,6 +74,7 @@ fn issue_credentials(
 /// # Errors
 /// When the key or the certificate cannot be created.
 pub(crate) fn issue_admin_credentials(authority: &Authority, controller: &str) -> Result<Credentials> {
+    // For the controller `ctl-1.example.com`, the id is `ctl-1-` and 8 random characters.
     let name: String =
         controller.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(32).collect();
     let id = format!(

@@ -25,6 +25,8 @@ impl Extensions {
         let create = || Box::new(Entry { value: Box::new(T::create(owner)), rest: Extensions::default() });
         let mut list = self;
         loop {
+            // At the end of the list, this appends a `T`. If another thread appends another type first, the
+            // search continues.
             let entry = list.0.get_or_init(create);
             match entry.value.downcast_ref() {
                 Some(value) => return value,

@@ -1,4 +1,7 @@
-//! Clock of the leader. Every proposed command is stamped with its time.
+//! Clock of the leader. Every proposed command is stamped with its time, the *cluster's time*. It normally
+//! equals the median of the controllers' system clocks ("the clocks"), but never goes back.
+//!
+//! All `elapsed` values are readings of one monotonic clock, measured from an arbitrary fixed moment.
 
 use std::time::Duration;
 
@@ -22,9 +25,9 @@ const JUMP_DELAY: Duration = Duration::from_secs(600);
 /// its normal speed for a while.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderClock {
-    /// Time of the cluster at the moment `base_elapsed`.
+    /// Cluster's time at the monotonic time `base_elapsed`. The current time is extrapolated from this pair.
     base: Timestamp,
-    /// Time from the fixed moment of [`LeaderClock::new`] to `base`.
+    /// Monotonic time to which `base` belongs.
     base_elapsed: Duration,
     clocks: ClockTrust,
 }
@@ -42,7 +45,7 @@ enum ClockTrust {
     #[default]
     Unread,
     Followed,
-    /// The clocks have been far ahead since this moment.
+    /// The clocks have been far ahead since this monotonic time.
     Jumped(Duration),
 }
 
@@ -67,19 +70,23 @@ impl LeaderClock {
             }
             _ => ClockTrust::Followed,
         };
+        // The clocks are far ahead, which may be a mistake: ignore them for now.
         if let ClockTrust::Jumped(_) = self.clocks {
             return self.now_without_clocks(elapsed);
         }
+        // The clocks are behind: advance at 90 % of real time, until they have caught up.
         let slowed_time = self.base.plus(passed - passed / SLOWDOWN_DIVISOR);
         if median <= slowed_time {
             return slowed_time;
         }
+        // The normal case: follow the clocks.
         self.base = median;
         self.base_elapsed = elapsed;
         median
     }
 
-    /// Returns the current time while the clocks of the other controllers are unknown.
+    /// Returns the current time without regard to the controllers' clocks, by advancing at the speed of real
+    /// time. This is for when these clocks are unknown or not trusted.
     #[must_use]
     pub fn now_without_clocks(&mut self, elapsed: Duration) -> Timestamp {
         let passed = millis(elapsed.saturating_sub(self.base_elapsed));

@@ -40,7 +40,7 @@ pub struct Committed {
     pub reply: Reply,
 }
 
-/// Reasons why a command had no effect.
+/// Reasons why a command had no effect, or why its effect is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WriteError {
     /// Raft did not commit the command, or its outcome is unknown.
@@ -99,7 +99,8 @@ pub struct Proposer {
     peer_statuses: Arc<PeerStatuses>,
     /// Fixed moment from which `clock` measures the elapsed time.
     started_at: Instant,
-    /// `None` unless this controller leads, because another leader may set the time back.
+    /// The leader's clock. It is dropped (`None`) while this controller does not lead, because another leader
+    /// may set the cluster's time back meanwhile.
     clock: Arc<Mutex<Option<LeaderClock>>>,
 }
 
@@ -127,6 +128,7 @@ impl Proposer {
         let median_clock = self.read_clocks();
         let mut clock = self.clock.lock();
         let elapsed = self.started_at.elapsed();
+        // Without the leader's clock, the time must at least not fall behind that of the state.
         let Some(clock) = clock.as_mut() else {
             return self.published.state().now().max(median_clock.unwrap_or_default());
         };
@@ -143,8 +145,8 @@ impl Proposer {
         self.peer_statuses.median_time(clock::now(), &self.raft.status.borrow(), Instant::now())
     }
 
-    /// Returns the time for certificates of host names. Browsers compare them with real time, which the
-    /// cluster's time can be ahead of.
+    /// Returns an estimate of the real time, for TLS certificates of host names. Browsers compare their
+    /// validity with the real time, and the cluster's time (`now`) can be ahead of that.
     #[must_use]
     pub fn real_time(&self) -> Timestamp {
         self.now().min(self.read_clocks().unwrap_or_else(clock::now))

@@ -55,10 +55,10 @@ impl Vault {
         self.stored.read().key.clone()
     }
 
-    /// Saves the key of a term's leader and syncs it to the disk.
+    /// Saves the key that the leader of `term` has sent, and syncs it to the disk.
     ///
-    /// Until the cluster uses a key, each new leader may send another key. A late key of an earlier leader is
-    /// ignored, because the newer leader relies on this controller having its own.
+    /// Until the cluster uses a key, each new leader may send another key. A late key from an earlier term is
+    /// ignored, because the newer leader relies on this controller keeping the newer key.
     ///
     /// # Errors
     /// When the key cannot be written.
@@ -75,7 +75,8 @@ impl Vault {
         Ok(())
     }
 
-    /// Returns the key with which the cluster encrypts new data.
+    /// Returns the key with which the cluster encrypts new data. The state names that key by its id
+    /// (`info.vault`), which is empty until most controllers have the key.
     ///
     /// # Errors
     /// When the cluster has no key yet, or this controller does not have it.

@@ -1,8 +1,9 @@
 //! Loop of the leader that decides whether canary deployments are promoted or rolled back.
 //!
-//! Each second, it asks the proxies on all nodes for their request counters ("figures") of the new and the
-//! old version, adds them up, and proposes the verdict of [`wharf_cluster::canary`]. The proxies keep the
-//! counters, so a new leader continues with the same numbers.
+//! Each second, it asks the proxies on all nodes for their request counters of the new and the old version,
+//! adds them up, and proposes the verdict of [`wharf_cluster::canary`]. The verdict is *open* while there is
+//! no decision yet; its message then shows the progress. The proxies keep the counters, so a new leader
+//! continues with the same numbers.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,7 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Additional pause for each node that was asked, so that the queries per second stay limited in a large
 /// cluster.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
-/// While the verdict is open, its message is proposed at most once in this fraction of the rollout's age.
+/// While the verdict is open, the time between two updates of its message is at least the rollout's age
+/// divided by this.
 const RENEWAL_DIVISOR: u32 = 10;
 /// A canary is promoted only if at most this fraction (a tenth) of the nodes has not answered.
 const MISSING_DIVISOR: usize = 10;
@@ -41,6 +43,7 @@ impl Feature for Hooks {
 }
 
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
+    // When the message of each service's open verdict was last proposed.
     let mut last_proposed: BTreeMap<ServiceId, Timestamp> = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -54,15 +57,16 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
         let nodes: Vec<NodeId> = list_proxy_nodes(&state, &routing).collect();
         let pause = PAUSE_PER_NODE * u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-        let figures = collect_figures(&sessions, &state, nodes, &services).await;
+        let measurements = collect_measurements(&sessions, &state, nodes, &services).await;
         let now = core.proposer.now();
         let mut commands = Vec::new();
-        for (service, measured) in services.into_iter().zip(figures) {
+        for (service, measured) in services.into_iter().zip(measurements) {
             let (Some(command), Some(rollout)) = (judge(&state, service, &measured, now), &service.rollout)
             else {
                 continue;
             };
-            // A canary may wait for days, and each command is written to the disks of all controllers.
+            // An open verdict changes only the message. A canary may wait for days, and each command is
+            // written to the disks of all controllers, so these updates become rarer as the rollout ages.
             if let Command::JudgeCanary { verdict: CanaryVerdict::Open, message, .. } = &command {
                 let interval = now.duration_since(rollout.started) / RENEWAL_DIVISOR;
                 let is_due = last_proposed.get(&service.id).is_none_or(|last| last.plus(interval) <= now);
@@ -79,12 +83,14 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
 }
 
 /// Returns the sums of the proxies on `nodes` for each of the services, in their order.
-async fn collect_figures(
+async fn collect_measurements(
     sessions: &Sessions,
     state: &State,
     nodes: Vec<NodeId>,
     services: &[&Arc<Service>],
 ) -> Vec<Measurements> {
+    // Proxies count per service and rollout. They identify a rollout by its start time (`counted.update`), so
+    // counters of an earlier rollout match no key.
     let find_key =
         |service: &Service| (service.id.0, service.rollout.as_ref().map(|rollout| rollout.started.0));
     let mut sums: BTreeMap<_, _> =

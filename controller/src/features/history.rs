@@ -33,6 +33,8 @@ impl Feature for Hooks {
         routes.add_service(api::HistoryService::server(core.clone()))
     }
 
+    /// Consumes the agents' reports of measurements and stored names. Returns all other messages for further
+    /// handling.
     fn intercept_message(&self, sessions: &Sessions, key: SessionKey, message: Message) -> Option<Message> {
         let reported = || sessions.extension::<Reported>();
         match message {

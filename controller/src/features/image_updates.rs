@@ -27,13 +27,12 @@ use crate::{
 use check::{AnswerCache, Check};
 use wharf_cluster::{
     command::Command,
-    ids::NodeId,
     image_updates::{
         create_check_result, create_update, find_due_image, find_policy, is_check_due,
         list_volumes_to_back_up,
     },
     model::{ImageCheckResult, Service},
-    state::Rejection,
+    state::{Rejection, State},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -67,18 +66,14 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
         let state = core.published.state();
         let now = core.proposer.now();
         let mut due: Vec<_> = state.services().filter(|service| is_check_due(&state, service, now)).collect();
+        // The services that have waited longest get the free permits.
         due.sort_by_key(|service| service.image_history.checked);
         for service in due {
             if running.contains_key(&service.name.stack) {
                 continue;
             }
             let Ok(permit) = permits.clone().try_acquire_owned() else { break };
-            // Agents send the requests to the registry, and need a moment to connect to a new leader.
-            let is_connected = |node: &NodeId| sessions.is_responding(*node);
-            let trusted = choose_nodes(&state, None);
-            if trusted.iter().any(is_connected)
-                || (trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id)))
-            {
+            if are_agents_ready(&state, &sessions) {
                 let job = Job {
                     core: core.clone(),
                     sessions: sessions.clone(),
@@ -88,6 +83,18 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
                 running.insert(service.name.stack.clone(), jobs.spawn(job.run(permit)));
             }
         }
+    }
+}
+
+/// Returns whether a check can start. Agents of trusted nodes send the requests to the registry, and need a
+/// moment to connect to a new leader. If no trusted node is ready, there is none to wait for, so any
+/// connected agent suffices.
+fn are_agents_ready(state: &State, sessions: &Sessions) -> bool {
+    let trusted_nodes = choose_nodes(state, None);
+    if trusted_nodes.is_empty() {
+        state.nodes().any(|node| sessions.is_responding(node.id))
+    } else {
+        trusted_nodes.iter().any(|node| sessions.is_responding(*node))
     }
 }
 
@@ -104,17 +111,18 @@ impl Job {
         let Some(policy) = find_policy(&self.core.published.state(), &self.service.spec) else { return };
         let Job { core, sessions, cache, service } = &self;
         let found = Check { core, sessions, cache, service }.find_new_images(&policy).await;
+        // The permit limits only the requests to registries, and not the backups and the update.
         drop(permit);
-        let news = match found {
+        let check_result = match found {
             Ok(findings) => create_check_result(&core.published.state(), findings),
             Err(error) => ImageCheckResult::Unanswered(shorten(&error)),
         };
-        let result = match self.record(news).await {
+        let result = match self.record(check_result).await {
             Ok(()) => self.update().await,
             failure => failure,
         };
         match result {
-            // A user has changed the service, so it is checked again.
+            // A conflict means that the service was changed meanwhile. A later round checks its new version.
             Ok(()) | Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
             Err(error) => {
                 tracing::warn!(service = %self.service.name, %error, "cannot store a step of an image update");
@@ -123,12 +131,15 @@ impl Job {
         }
     }
 
+    /// Stores the result of the check in the service's history.
     async fn record(&self, news: ImageCheckResult) -> Result<(), WriteError> {
         let command =
             Command::RecordImageNews { service: self.service.id, version: self.service.version, news };
         self.core.proposer.propose_with_retry(command).await.map(drop)
     }
 
+    /// Updates the service if a new image is due. Backs up the volumes that need it first, and postpones the
+    /// update if that fails.
     async fn update(&self) -> Result<(), WriteError> {
         let core = &self.core;
         let (image, volumes) = {
@@ -142,12 +153,14 @@ impl Job {
         if let Err(error) = volume_jobs::back_up_before_update(core, &self.sessions, &volumes).await {
             return self.record(ImageCheckResult::Postponed(shorten(&error))).await;
         }
-        // An admin may have taken a permit away during the backup, or turned the labels off.
+        // The backup may have taken long. An admin may have revoked a permit or turned off updates by labels
+        // meanwhile, so the policy and the permissions are checked with the current state.
         let state = core.published.state();
         let is_wanted = find_policy(&state, &self.service.spec).is_some_and(|policy| !policy.report_only);
         if !is_wanted {
             return Ok(());
         }
+        // This fails if the user who deployed the service could not make this change now.
         let Ok(command) = create_update(&state, &self.service, &image) else { return Ok(()) };
         let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
         core.proposer.propose_audited(None, command, Some(Box::new(entry))).await.map(drop)

@@ -62,7 +62,7 @@ impl Feature for Hooks {
 struct Attempt {
     /// `code`, `token`, or `provider NAME`.
     method: String,
-    /// Name of the account. A refused login may have one, which its caller does not learn.
+    /// Name of the account. It can be set for a refused login too, but that caller must not learn it.
     account: Option<String>,
     /// True if a provider has confirmed that the caller has this name.
     is_identified: bool,
@@ -103,6 +103,8 @@ pub(crate) async fn authenticate(
     result
 }
 
+/// Records a login in the process's log and in the audit log. The audit log names the account only if the
+/// caller has proved to be its holder.
 async fn record_attempt(core: &Core, attempt: &Attempt, refusal: Option<&Status>) {
     log_login(attempt, refusal);
     let is_name_proven = attempt.is_identified || refusal.is_none();
@@ -144,7 +146,8 @@ async fn exchange_proof(
         .account(&id)
         .ok_or_else(|| Status::aborted("the account has just been changed; log in again"))?;
     let RenewResponse { cert_pem, ca_pem, .. } = sign_certificate(core, &state, account, &request.csr_pem)?;
-    // Clients of providers never renew or confirm their certificates. They log in again.
+    // A CA rotation waits until each identity has confirmed a certificate of the new CA. Clients that log in
+    // through a provider never confirm, but log in again. So the login is recorded as the confirmation.
     if let Some(rotation) = state.rotation()
         && account.kind == AccountKind::Login
     {
@@ -194,6 +197,7 @@ pub(crate) fn renew_certificate(
     }
 }
 
+/// Signs a certificate for an account. The certificate does not outlive the account.
 fn sign_certificate(
     core: &Core,
     state: &State,

@@ -1,5 +1,7 @@
-//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once. Also resolves tags
-//! for clients.
+//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once.
+//!
+//! Two kinds of request are special: `Resolve` returns the digest of a tag, for which one answer suffices,
+//! and `Refill` is passed to `registry_refill`.
 
 use std::sync::Arc;
 
@@ -38,17 +40,7 @@ pub(super) async fn send_to_nodes(
     call: &Call,
     request: &NodeImagesRequest,
 ) -> Result<ResponseStream<NodeImagesReply>, Status> {
-    let action = match request.what {
-        Some(What::List(_)) => Action::Read,
-        Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
-        Some(What::Prune(_) | What::Refill(_)) => Action::Manage,
-        Some(What::Probe(_) | What::Copy(_)) => {
-            return Err(Status::permission_denied("only the leader sends this request to nodes"));
-        }
-        None => {
-            return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
-        }
-    };
+    let action = find_required_action(request)?;
     let decision = call.rights().check_anywhere(action).map_err(refuse);
     match crate::access::audit::describe_node_images(request) {
         Some(entry) => call.record_decision(entry, decision).await?,
@@ -71,6 +63,7 @@ pub(super) async fn send_to_nodes(
                     NodeImagesReply { reply: Some(Reply::Resolved(digest)), ..NodeImagesReply::default() };
                 return Ok(Box::pin(tokio_stream::once(Ok(reply))));
             }
+            // These are the trusted nodes that can reach a registry, the best first.
             let state = core.published.state();
             nodes =
                 choose_nodes(&state, None).into_iter().map(|node| (node, state.node_name(node))).collect();
@@ -85,6 +78,20 @@ pub(super) async fn send_to_nodes(
         spawn_relay(core, sessions.clone(), node, name, request, client.clone());
     }
     Ok(Box::pin(ReceiverStream::new(replies)))
+}
+
+/// Returns the action that the client must be allowed in some stack. Fails for requests that no client may
+/// send.
+fn find_required_action(request: &NodeImagesRequest) -> Result<Action, Status> {
+    match request.what {
+        Some(What::List(_)) => Ok(Action::Read),
+        Some(What::Pull(_) | What::Resolve(_)) => Ok(Action::Deploy),
+        Some(What::Prune(_) | What::Refill(_)) => Ok(Action::Manage),
+        Some(What::Probe(_) | What::Copy(_)) => {
+            Err(Status::permission_denied("only the leader sends this request to nodes"))
+        }
+        None => Err(Status::invalid_argument("what: is missing, or not supported by this controller")),
+    }
 }
 
 /// Relays the replies of one node in the background. A failure becomes an error reply for this node, so that
@@ -107,8 +114,8 @@ fn spawn_relay(
             () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
         };
         if let Some(error) = error {
-            // Only an agent can report that a registry does not have the image, so `missing` and `denied`
-            // stay false.
+            // This error does not come from a registry, so the reply's flags `missing` and `denied` stay
+            // false.
             let reply = NodeImagesReply {
                 node: name,
                 reply: Some(Reply::Error(error)),

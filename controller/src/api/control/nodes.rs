@@ -48,9 +48,10 @@ pub(super) async fn set_availability(
 /// Returns the services whose tasks find no other node when `node` is drained. If this cannot be determined,
 /// the result is empty, and the node is drained anyway.
 async fn find_stranded_services(state: &Arc<State>, node: NodeId) -> Vec<StrandedService> {
-    let copy = state.clone();
+    let state_for_decision = state.clone();
     // `run_decision` uses `state` only to choose the thread, and returns `None` if the preview panics.
-    let Some(Ok(services)) = run_decision(state, move || preview_drain(&copy, node)).await else {
+    let Some(Ok(services)) = run_decision(state, move || preview_drain(&state_for_decision, node)).await
+    else {
         return Vec::new();
     };
     let count = |tasks: usize| u32::try_from(tasks).unwrap_or(u32::MAX);
@@ -77,7 +78,7 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
     if set.len() + remove.len() > MAX_LABELS {
         return Err(Status::invalid_argument(format!("set: more than {MAX_LABELS} labels at once")));
     }
-    // A misspelled value would distrust the node.
+    // Any value other than `true` makes the node untrusted, so a typing error is rejected.
     if set.get(TRUST_LABEL).is_some_and(|value| !matches!(value.as_str(), "true" | "false")) {
         return Err(Status::invalid_argument(format!("set: {TRUST_LABEL} must be true or false")));
     }
@@ -91,6 +92,7 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
     Ok(())
 }
 
+/// Lets the node `by` take the place and the name of `node`.
 pub(super) async fn replace_node(call: &Call, request: ReplaceNodeRequest) -> Result<WriteResponse, Status> {
     let ReplaceNodeRequest { request_id, node, by, volumes } = request;
     // A retry does not find the node `by`, because the first attempt has given it the name of the replaced

@@ -1,4 +1,8 @@
-//! Preview of the changes that applying a stack would make.
+//! Preview of the changes that applying a stack would make (a *plan*).
+//!
+//! The spec passes through the same steps as in `stacks::apply_stack`, and `preview` then simulates the
+//! command. A *project* is the set of local files that the stack's relative bind mounts use. The cluster
+//! stores these files.
 
 use std::collections::BTreeMap;
 
@@ -29,25 +33,27 @@ pub(super) async fn plan_stack(
     mut request: PlanStackRequest,
 ) -> Result<PlanStackResponse, Status> {
     let state = call.read_latest().await?.state;
+    // Separate the project's files from the spec.
     let project = StagedProject::take(call, &state, request.spec.as_mut())?;
     // The changes are planned for the current version of the stack, whatever it is.
     let expected_version = None;
-    let is_whole = request.spec.is_some();
+    let has_full_spec = request.spec.is_some();
     let mut spec =
         stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
     // The stored state has image names with a registry, and encoded secrets and configs. Only the same form
     // of the specification can be compared with it.
     state.qualify_images(&mut spec);
     // Applying keeps automatic image updates and scaled replica counts, so the preview has to keep them, too.
-    let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
+    let kept_images = if has_full_spec { keep_followed_images(&state, &mut spec) } else { Vec::new() };
     wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
     call.vault.encode_stack_contents(&state, &mut spec)?;
     project.set_version(&mut spec);
+    // From here on, `state` is a copy in which the project's files are already stored.
     let state = project.simulate_upload(call, &state)?;
-    // Users learn of a missing permit or a full quota before they confirm.
+    // Authorize the command now, so that users learn of a missing permit or a full quota before they confirm.
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
     crate::features::projects::check_stack_files(call, &state, &spec)?;
-    // The time of the state is the time of the last change.
+    // The next runs of jobs need the present time. The state only has the time of its last change.
     let now = call.proposer.now();
     let rights = call.rights().clone();
     let planned = tokio::task::spawn_blocking(move || {
@@ -63,8 +69,8 @@ pub(super) async fn plan_stack(
     planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
 }
 
-/// Returns the error for a stack that cannot be applied. Its cause names an external volume that does not
-/// exist.
+/// Returns the error for a stack that cannot be applied. If an external volume is missing, the error also
+/// names that volume in machine-readable form (`Cause`).
 fn convert_rejection(rejection: Rejection, spec: &StackSpec) -> Status {
     let missing = spec.volumes.keys().find(|name| rejection == Rejection::missing_external_volume(name));
     let cause = missing.map(|name| Cause::missing("volume", name));
@@ -80,8 +86,8 @@ fn describe_next_runs(spec: &StackSpec, now: Timestamp) -> impl Iterator<Item = 
     })
 }
 
-/// Returns notes about the ports that the change opens to everybody, and about limited ports that old agents
-/// do not publish.
+/// Returns notes about the ports that the change opens to everybody, and about ports with allowed source
+/// addresses (`x-wharf-allow`), which old agents do not publish.
 fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -112,12 +118,13 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
     const MAX_NAMED_TASKS: usize = 20;
     let is_visible =
         |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
-    let mut by_service: BTreeMap<&ServiceName, Vec<&PreemptedTask>> = BTreeMap::new();
+    // `task.by` is the service that preempts the task, and `task.service` is the task's own service.
+    let mut by_preempting_service: BTreeMap<&ServiceName, Vec<&PreemptedTask>> = BTreeMap::new();
     for task in preempted.iter().filter(|task| is_visible(&task.by)) {
-        by_service.entry(&task.by).or_default().push(task);
+        by_preempting_service.entry(&task.by).or_default().push(task);
     }
     let mut notes = Vec::new();
-    for (by, tasks) in by_service {
+    for (by, tasks) in by_preempting_service {
         let mut unnamed = tasks.len();
         for task in tasks.iter().filter(|task| is_visible(&task.service)).take(MAX_NAMED_TASKS) {
             let fate =
@@ -245,7 +252,8 @@ fn count_wanted_tasks(state: &State, name: &ServiceName) -> u32 {
     u32::try_from(state.tasks_of(service.id).filter(|task| task.is_wanted()).count()).unwrap_or(u32::MAX)
 }
 
-/// Returns the number of tasks that should run at the same time, if the mode defines one.
+/// Returns the number of tasks that should run at the same time. Returns `None` if the spec has no such
+/// number: for global services, and for jobs that run by a schedule or on request.
 fn count_desired_tasks(spec: &StackSpec, name: &ServiceName) -> Option<u32> {
     match spec.services.get(&*name.service).filter(|service| !service.has_runs())?.mode {
         Mode::Replicated { replicas } => Some(replicas),

@@ -18,6 +18,7 @@ const MAX_MIRRORS: usize = 16;
 /// Changes the settings of a registry. Settings that the request does not contain stay unchanged.
 pub(super) async fn set(call: &Call, request: SetRegistryRequest) -> Result<WriteResponse, Status> {
     check_registry_host("host", &request.host)?;
+    // With `primary`, the request only makes that replica replace the registry's lost primary.
     if let Some(address) = &request.primary {
         check_registry_host("primary", address)?;
         return write(call, &request.request_id, plan_takeover(call, &request.host, address)?).await;

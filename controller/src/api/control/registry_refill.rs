@@ -20,13 +20,15 @@ use wharf_proto::v1::{
     CopyImage, NodeImagesReply, RefillRegistry, node_images_reply::Reply, node_images_request::What,
 };
 
-/// Returns a reply for each image. The work ends when the stream is dropped.
+/// Copies the images one after the other, and returns a stream with a reply for each. The work ends when the
+/// stream is dropped.
 pub(super) fn refill(
     core: Arc<Core>,
     sessions: Arc<Sessions>,
     RefillRegistry { lost, replacement }: &RefillRegistry,
 ) -> Result<ResponseStream<NodeImagesReply>, Status> {
     for (field, host) in [("lost", lost), ("replacement", replacement)] {
+        // A host is valid if an image name that begins with it is parsed as having exactly this registry.
         if !format!("{host}/any").parse::<ImageName>().is_ok_and(|name| name.registry() == host) {
             return Err(Status::invalid_argument(format!("{field}: is not the HOST:PORT of a registry")));
         }
@@ -49,12 +51,14 @@ async fn copy_image(core: Arc<Core>, sessions: Arc<Sessions>, image: RefilledIma
     let mut first_error = None;
     for (node, name) in nodes {
         match ask_node(&sessions, node, What::Copy(request.clone())).await {
+            // This node does not have the image.
             Ok(reply) if reply.missing => {}
             Ok(reply) => return NodeImagesReply { node: name, ..reply },
             Err(error) => first_error = first_error.or(Some(format!("node {name}: {error}"))),
         }
     }
     let cause = first_error.unwrap_or_else(|| "no trusted node that is ready has it".to_owned());
+    // A missing image is an error only if a service uses it at present.
     let reply = if image.is_current {
         Reply::Error(format!("{}: {cause}", image.name))
     } else {

@@ -52,14 +52,17 @@ pub(super) fn check_not_a_container(service: &Service) -> Result<(), Status> {
     )))
 }
 
-/// Returns the task with this name or id, and the desired state that has it replaced. Fails if no other task
-/// would replace it.
+/// Returns the task with this name or id, and the desired state that makes the orchestrator replace it. Fails
+/// if no other task would replace it.
 fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredState), Status> {
     let ServiceOrTask::Task(id) = ServiceOrTask::find(state, text)? else {
         return Err(Status::invalid_argument(format!("{text} is a service; name one of its tasks")));
     };
     let task = state.task(id).ok_or_else(|| missing_error("task", text))?;
     let name = state.task_name(task);
+    // An interrupted task was lost or stopped, and its restart policy allows no further attempt. Its slot
+    // waits for the user's decision, which this request is. So such a task can be restarted although it no
+    // longer should run.
     let is_interrupted = state.is_interrupted(task);
     if !task.is_wanted() && !is_interrupted {
         return Err(Status::failed_precondition(format!(

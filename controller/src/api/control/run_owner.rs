@@ -15,9 +15,12 @@ use wharf_cluster::{
     model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec},
 };
 
-/// Records the permissions that the container has through a mounted Docker socket. For a non-admin user, also
-/// labels the container with its owning stack, checks that the user may create it, and creates its missing
-/// volumes in that stack, because a volume that a node creates on demand would belong to no stack.
+/// Completes the spec of a new container with its author, and with the rights that it has through a mounted
+/// Docker socket. For a non-admin user, this also:
+///
+/// 1. labels the container with one of the user's stacks, unless it names a stack already
+/// 2. checks that the user may create the container
+/// 3. creates the container's missing volumes in that stack
 pub(super) async fn assign_owner(
     call: &Call,
     request: RequestId,
@@ -26,23 +29,28 @@ pub(super) async fn assign_owner(
 ) -> Result<(), Status> {
     let state = call.published.state();
     call.prepare_spec(&state, None, spec, &BTreeMap::new(), SocketUpdate::Whole)?;
+    // If the request was executed before, its first attempt has done the remaining steps.
     if call.rights().is_admin() || state.request_outcome(request).is_some() {
         return Ok(());
     }
     if find_labelled_stack(&spec.labels).is_none() {
-        // No name is passed: a prefix before `_` could be read as a stack, and generated names contain `_`.
+        // `label_with_stack` would take a name such as `shop_data` to mean the stack `shop`. Generated
+        // container names contain `_` too, so no name is passed.
         label_with_stack(call.rights(), "", &mut spec.template.container.labels);
     }
     let command = Command::Run { name: name.to_owned(), spec: spec.clone().into(), node: None };
     call.check(&state, &command)
         .map_err(|status| call.record_failure(describe_command(&state, &command), status))?;
     let service = ServiceName::new(RUN_STACK, name);
+    // A volume that a node creates on demand would belong to no stack, so the missing volumes are created
+    // here.
     let labels = [(STACK_LABEL.to_owned(), find_service_owner(&service, spec).to_owned())].into();
     let volume = VolumeSpec { labels, ..VolumeSpec::default() };
     let missing = spec.template.container.volume_names().filter(|name| state.volume(name).is_none());
-    for (name, number) in missing.zip(1_u128..) {
-        wharf_proto::convert::check_volume_name(name)?;
-        let command = Command::CreateVolume { name: name.to_owned(), spec: volume.clone(), node: None };
+    for (volume_name, number) in missing.zip(1_u128..) {
+        wharf_proto::convert::check_volume_name(volume_name)?;
+        let command =
+            Command::CreateVolume { name: volume_name.to_owned(), spec: volume.clone(), node: None };
         // Each volume needs a request id of its own. It differs in the high bits, because the low bits
         // distinguish the attempts of `containers::create`.
         let volume_request = RequestId(request.0 ^ (number << 64));

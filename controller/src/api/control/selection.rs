@@ -1,4 +1,8 @@
-//! Checks a request of `Get` or `Watch`, and finds its objects with the view of their kind.
+//! Checks a request of `Get` or `Watch`, and finds its objects. Each kind of object has a *view*
+//! (`access::views`), which selects objects of that kind and converts them to messages.
+//!
+//! A request with `stale` accepts an answer from this controller's own state, without a check with the
+//! leader.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +60,8 @@ impl Selection {
         let view = find_view(request.kind());
         if let Some(rights) = &rights {
             rights.check_anywhere(view.map_or(Action::Read, |view| view.action)).map_err(refuse)?;
-            // This controller may not know that the account was removed.
+            // Without a leader, this controller's state may be old, and may still contain an account that was
+            // removed.
             if request.stale && core.leadership.borrow().leader.is_none() {
                 return Err(Status::unavailable("no leader is known, and only admins may read without one"));
             }
@@ -95,12 +100,13 @@ impl Selection {
         Ok(Selection { view, filter, scope })
     }
 
-    /// Fails if an agent has sent the request whose node was removed from the cluster.
+    /// Fails if the request is from an agent whose node has been removed from the cluster since.
     pub(super) fn check_caller(&self, state: &State) -> Result<(), Status> {
         self.scope.map_or(Ok(()), |scope| scope.check_node(state))
     }
 
-    /// Like [`Selection::find_objects`]. A long list does not delay the other work of this thread.
+    /// Returns the selected objects for the first response to a request. Unlike [`Selection::find_objects`],
+    /// this lets tokio move the thread's other work elsewhere if the list may be long.
     pub(super) fn find_first_objects(&self, core: &Core, state: &State) -> Found {
         let find = || self.find_objects(core, state);
         if self.filter.names.is_empty() { offload::run_in_place(state, find) } else { find() }
@@ -110,7 +116,8 @@ impl Selection {
     pub(super) fn find_objects(&self, core: &Core, state: &State) -> Found {
         let Selection { view, filter, scope } = self;
         let mut found = match scope {
-            // The work for an agent must not grow with the services of other nodes.
+            // For an agent, visit only the services on its node, so that the work does not grow with the
+            // cluster.
             Some(scope) if filter.kind == Kind::Service && filter.parse_ids::<ServiceId>().is_none() => scope
                 .services(state)
                 .filter_map(|service| (view.find_by_id)(filter, state, service.id.0))
@@ -147,7 +154,8 @@ impl Selection {
         }
     }
 
-    /// Fails if a requested name does not exist.
+    /// Fails if the node, the service or one of the names in the request does not exist. An object that the
+    /// client may not read is reported as missing too.
     pub(super) fn check_names(&self, state: &State, found: &Found) -> Result<(), Status> {
         let Filter { kind, names, node, service, rights, .. } = &self.filter;
         if !node.is_empty() && state.find_node(node).is_none() {

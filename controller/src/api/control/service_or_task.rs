@@ -22,8 +22,9 @@ pub(super) enum ServiceOrTask {
 }
 
 impl ServiceOrTask {
-    /// Returns what `text` names: the full name of a service (`shop/web`), or the name (`shop/web.1`) or
-    /// id of a task. All tasks of a slot have the same name. It means the one that runs, else the newest.
+    /// Returns what `text` names: the full name of a service (`shop/web`), or the name (`shop/web.1`) or id
+    /// of a task. All tasks of a slot have the same name, which stands for the slot's running task, or else
+    /// for its newest task.
     pub(in crate::api::control) fn find(state: &State, text: &str) -> Result<Self, Status> {
         let service = text.parse().ok().and_then(|name| state.service_named(&name));
         if let Some(service) = service {
@@ -34,7 +35,7 @@ impl ServiceOrTask {
         named.map(|task| ServiceOrTask::Task(task.id)).ok_or_else(|| missing_error("service or task", text))
     }
 
-    /// Checks that a client may take an action on it.
+    /// Checks that a client may take an action in the stack that owns this service or task.
     pub(in crate::api::control) fn check(
         self,
         state: &State,

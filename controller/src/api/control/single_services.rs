@@ -32,14 +32,17 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     if let Some(known) = state.service_named(&service) {
         keep_allowed_sources(&mut spec, &known.spec);
     }
+    // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
     check_dependencies(&state, &service, &spec)?;
     check_local_volumes(&state, &spec.template.container)?;
     // With the registry in the name, a later change of the default registry does not affect the service.
     state.qualify_image(&mut spec.template.container.image);
-    // Scaling or restarting needs fewer permissions than `deploy`. But the stored spec also keeps the
-    // settings as a client wrote them, and changing that text needs `deploy`. So if the request is only such
-    // an operation, it is applied to the stored spec.
+    // Docker's clients send the whole spec even if they only scale or restart, which needs a weaker role than
+    // `deploy`. Their spec may differ from the stored one in the client's original text of the settings, and
+    // a change of that text would need `deploy`. So `find_operation` returns the stored spec with only the
+    // scaling or restart applied. For any other change, `prepare_spec` records the author and the rights of a
+    // mounted Docker socket.
     if let Some(operated_spec) = find_operation(&state, &service, &spec)
         && !call.rights().is_admin()
     {

@@ -31,7 +31,8 @@ use wharf_sops::Identity;
 /// Largest number of identities in an imported key.
 const MAX_IDENTITIES: usize = 16;
 
-/// Returns the recipients of a key, after it has generated or imported a missing one.
+/// Returns the recipients of a stack's key. If the key does not exist yet, stores the identities from the
+/// request, or a newly generated one. Fails if the request has other identities than an existing key.
 pub(super) async fn get_recipient(
     call: &Call,
     request: GetRecipientRequest,
@@ -64,7 +65,8 @@ pub(super) async fn get_recipient(
     Ok(GetRecipientResponse { recipients })
 }
 
-/// Returns the data key of a file that is encrypted for a key.
+/// Decrypts the data key of a file with a stack's key. The response is empty if the file is not encrypted for
+/// that key.
 pub(super) async fn unlock_file(
     call: &Call,
     request: UnlockFileRequest,
@@ -88,8 +90,9 @@ fn authorize(call: &Call, key: &SopsKey) -> Result<String, Status> {
     if check_file_name(FileKind::Secret, &key.stack).is_err() {
         return Err(Status::invalid_argument(format!("{:.80?} is not a valid name for a stack", key.stack)));
     }
-    // The deployment of a preview (a temporary copy of a stack) has no role in the source stack, which owns
-    // the key for previews. Its role in its own stack is checked instead.
+    // A preview is a temporary copy of a stack for a Git branch. All previews share a second key of the
+    // original stack (`preview.source`). When the cluster deploys a preview, the call has a role only in the
+    // preview's own stack, so that role is checked instead.
     let preview = call.find_delegation().and_then(|delegation| delegation.preview.as_ref());
     let stack = match preview {
         Some(preview) if key.previews && *preview.source == *key.stack => &preview.stack,
@@ -116,7 +119,7 @@ fn create_command(
     Ok(Command::StoreFile {
         kind,
         name: name.to_owned(),
-        // The stack does not declare the secret, so it stays like a volume when the stack is removed.
+        // Only a label assigns the secret to the stack. So it outlives the stack's removal, as a volume does.
         labels: BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())]),
         data: call.vault.encode_content(state, kind, name, &version, text.as_bytes())?,
         size: text.len() as u64,

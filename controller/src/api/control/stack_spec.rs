@@ -23,7 +23,7 @@ pub(super) fn build_requested_spec(
     changes: Option<v1::StackSpec>,
     expected_version: Option<u64>,
 ) -> Result<StackSpec, Status> {
-    // Later errors could tell what the stack contains.
+    // Authorize first, because later errors could reveal what the stack contains.
     if let Some(named) = spec.as_ref().or(changes.as_ref()) {
         call.rights().check_creation(&named.name).map_err(refuse)?;
     }
@@ -37,8 +37,10 @@ pub(super) fn build_requested_spec(
         }
     };
     for (name, service) in &mut requested.services {
+        // Drop the settings that the cluster's feature level does not support.
         service.lower_to(state.level());
         let name = ServiceName::new(&requested.name, name);
+        // This records the author, and the rights that the service has through a mounted Docker socket.
         call.prepare_spec(state, Some(&name), service, &requested.networks, update)?;
     }
     Ok(requested)
@@ -67,8 +69,8 @@ fn complete_changes(
     Ok(state.complete_spec(stack, services))
 }
 
-/// Fails if a container has a volume with a node in its name that does not exist. Only users of the node can
-/// create it.
+/// Fails if a container mounts a missing volume of a node's own Docker socket. The stored name of such a
+/// volume includes the node (`creating_node`), and only the users of that node can create it.
 pub(super) fn check_local_volumes(state: &State, container: &ContainerSpec) -> Result<(), Status> {
     let is_missing = |name: &&str| creating_node(name).is_some() && state.volume(name).is_none();
     match container.volume_names().find(is_missing) {

@@ -25,8 +25,9 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
 
 /// Creates or updates a stack, from a full spec or from changes to the stored spec.
 ///
-/// If chunks of the project's files are missing, nothing is applied and the response lists the chunks. The
-/// client uploads them and repeats the request.
+/// A full spec can include a *project*: the local files that its relative bind mounts use. The request only
+/// lists these files, whose contents the cluster stores in chunks. If chunks are missing, nothing is applied
+/// and the response lists them. The client uploads them and repeats the request.
 pub(super) async fn apply_stack(
     call: &Call,
     mut request: ApplyStackRequest,
@@ -34,6 +35,7 @@ pub(super) async fn apply_stack(
     let state = call.published.state();
     let has_full_spec = request.spec.is_some();
     let project = StagedProject::take(call, &state, request.spec.as_mut())?;
+    // Fails if the stack would start without the existing data of one of its mounts.
     project.check_uploads()?;
     let mut spec = stack_spec::build_requested_spec(
         call,

@@ -76,8 +76,8 @@ pub(super) async fn label_file(call: &Call, request: LabelFileRequest) -> Result
     write(call, &request_id, Command::LabelFile { kind, name, labels }).await
 }
 
-/// Returns the new labels of a secret or config, with its stack. An existing one stays in its stack unless
-/// the labels name another.
+/// Adds the label with the owning stack to the new labels of a secret or config, unless they name a stack. An
+/// existing file stays in its stack. Otherwise, `label_with_stack` chooses one of a non-admin user's stacks.
 fn add_file_stack(
     call: &Call,
     state: &State,
@@ -85,6 +85,7 @@ fn add_file_stack(
     name: &str,
     mut labels: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
+    // The owner `RUN_STACK` means that the file belongs to no particular stack.
     if let Some(stack) = file.find_owner(state)
         && stack != RUN_STACK
         && find_labelled_stack(&labels).is_none()
@@ -118,12 +119,13 @@ pub(super) async fn create_volume(
     if spec.backup.is_some() {
         return Err(Status::invalid_argument("backup: only stacks can declare backups"));
     }
-    // Users of a node could otherwise send any secret to a driver.
+    // CSI settings can name secrets of the cluster. Users of a node, who also reach this function, could
+    // otherwise send any secret to a driver.
     if spec.csi.is_some() {
         return Err(Status::invalid_argument("csi: only stacks can declare these settings"));
     }
     if !spec.driver.is_empty() {
-        // After the timeout, the rejection of the command names the node.
+        // A timeout is ignored, because the command is then rejected with a message that names the node.
         let _ = tokio::time::timeout(REMOVAL_TIMEOUT, wait_for_removal(call, &request.name)).await;
     }
     write(call, &request.request_id, Command::CreateVolume { name: request.name, spec, node }).await
@@ -140,14 +142,17 @@ async fn wait_for_removal(core: &Core, name: &str) {
     while is_pending() && changes.next().await.is_some() {}
 }
 
-/// Removes a volume, or the record of which node has the directories of a slot. If the request names a node,
-/// removes only the data that this node has under the volume's name, while the volume is on another node.
+/// Removes one of three things, depending on the request:
+///
+/// * for the name of a slot (`shop/db.1`): the record of which node has the slot's host directories
+/// * for a volume and a node: the data that this node has under the volume's name, while the volume is
+///   elsewhere
+/// * for a volume alone: the volume
 pub(super) async fn remove_volume(
     call: &Call,
     request: RemoveVolumeRequest,
 ) -> Result<WriteResponse, Status> {
-    if let Some(slot) = parse_slot_name(&request.name) {
-        let (service, slot) = slot?;
+    if let Some((service, slot)) = parse_slot_name(&request.name)? {
         let command = Command::UseDirectories { service, slot, node: None };
         return write(call, &request.request_id, command).await;
     }
@@ -161,8 +166,7 @@ pub(super) async fn remove_volume(
 
 /// Sets the node of a volume, if several nodes may have data of it, or the node of a slot's directories.
 pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result<WriteResponse, Status> {
-    if let Some(slot) = parse_slot_name(&request.name) {
-        let (service, slot) = slot?;
+    if let Some((service, slot)) = parse_slot_name(&request.name)? {
         let node = Some(find_node(call, &request.node)?);
         return write(call, &request.request_id, Command::UseDirectories { service, slot, node }).await;
     }
@@ -173,13 +177,13 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
 
 /// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no
 /// slash.
-fn parse_slot_name(name: &str) -> Option<Result<(ServiceName, u32), Status>> {
+fn parse_slot_name(name: &str) -> Result<Option<(ServiceName, u32)>, Status> {
     if !name.contains('/') {
-        return None;
+        return Ok(None);
     }
     let slot =
         name.rsplit_once('.').and_then(|(service, slot)| Some((service.parse().ok()?, slot.parse().ok()?)));
-    Some(slot.ok_or_else(|| {
+    slot.map(Some).ok_or_else(|| {
         Status::invalid_argument(format!("name: {name:?} is neither a volume nor a task such as shop/db.1"))
-    }))
+    })
 }

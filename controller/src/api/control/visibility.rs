@@ -11,8 +11,9 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-/// Returns a service for the response to a write. A repeated request is not checked again, and its caller may
-/// have lost roles.
+/// Converts a service for the response to a write, if the client may read its values. This is checked here,
+/// because a repeated request is answered without authorizing its command again, and the client may have lost
+/// roles since.
 pub(super) fn convert_written_service(
     state: &State,
     rights: &Rights,

@@ -64,10 +64,10 @@ pub(super) async fn follow(
     let found = selection.find_first_objects(core, &view.state);
     selection.check_names(&view.state, &found)?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
-    let first = found.values().cloned().collect();
+    let initial_objects = found.values().cloned().collect();
     let sent = found.into_iter().map(|(key, object)| (key.into_identity(), object)).collect();
     let watcher = Watcher { core: core.clone(), selection, sent, client };
-    tokio::spawn(watcher.run(changes, first, view.index));
+    tokio::spawn(watcher.run(changes, initial_objects, view.index));
     Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
 }
 
@@ -85,11 +85,11 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Sends the objects `first`, which are the objects as of `index`, and then every change.
-    async fn run(mut self, changes: Changes, first: Vec<Object>, index: u64) {
+    /// Sends `initial_objects`, which are the objects as of the log index `index`, and then every change.
+    async fn run(mut self, changes: Changes, initial_objects: Vec<Object>, index: u64) {
         let core = self.core.clone();
         let ended = tokio::select! {
-            ended = self.follow(changes, first, index) => ended,
+            ended = self.follow(changes, initial_objects, index) => ended,
             () = core.stopping.cancelled() => Err(Status::unavailable("this controller is stopping; watch another one")),
             () = wait_for_leader_loss(&core) => {
                 Err(Status::unavailable("this controller has lost the leader, so its data may be stale; watch another one"))
@@ -101,10 +101,15 @@ impl Watcher {
         }
     }
 
-    /// Sends the objects `first` and then every change. Returns without an error when the client has
+    /// Sends `initial_objects` and then every change. Returns without an error when the client has
     /// disconnected.
-    async fn follow(&mut self, mut changes: Changes, first: Vec<Object>, index: u64) -> Result<(), Status> {
-        for object in first {
+    async fn follow(
+        &mut self,
+        mut changes: Changes,
+        initial_objects: Vec<Object>,
+        index: u64,
+    ) -> Result<(), Status> {
+        for object in initial_objects {
             if self.send(watch_response::Change::Added, Some(object), index).await.is_err() {
                 return Ok(());
             }
@@ -119,17 +124,20 @@ impl Watcher {
         loop {
             let mut affected = Affected::default();
             tokio::select! {
-                change = changes.next() => match change {
-                    Some(change) => self.selection.add_affected(&change, &self.core.published.state(), &mut affected),
-                    None => return Err(Status::unavailable("this controller has stopped")),
-                },
-                Ok(()) = raft_status.changed(), if includes_controllers => affected.everything = true,
-                () = self.client.closed() => return Ok(()),
-            }
+                            change = changes.next() => match change {
+                                Some(change) => self.selection.add_affected(&change, &self.core.published.state(), &mut affected),
+                                None => return Err(Status::unavailable("this controller has stopped")),
+                            },
+                            // The roles and log indexes of controllers come from Raft, and change without any
+                            // event.
+            Ok(()) = raft_status.changed(), if includes_controllers => affected.everything = true,
+                            () = self.client.closed() => return Ok(()),
+                        }
             self.selection.check_caller(&self.core.published.state())?;
             if affected == Affected::default() {
                 continue;
             }
+            // Debounce: wait, and merge the changes that arrive meanwhile into the same update.
             tokio::time::sleep_until(next_update).await;
             while let Some(change) = changes.try_next() {
                 self.selection.add_affected(&change, &self.core.published.state(), &mut affected);
@@ -146,7 +154,8 @@ impl Watcher {
     async fn send_differences(&mut self, affected: Affected) -> Result<Instant, ClientDisconnected> {
         let view = self.core.published.view();
         let started = Instant::now();
-        // A service counts its tasks.
+        // Comparing all objects can take long, and so can converting a service, which counts its tasks.
+        // `run_in_place` lets tokio move this thread's other work elsewhere meanwhile.
         let differences = if affected.everything || self.selection.filter.kind == Kind::Service {
             offload::run_in_place(&view.state, || self.find_differences(&view.state, affected))
         } else {
@@ -159,42 +168,51 @@ impl Watcher {
         Ok(Instant::now() + pause)
     }
 
+    /// Returns the changes since the last update, and records them in `sent`. Removals come first, because a
+    /// new object may have the name of a removed one.
     fn find_differences(
         &mut self,
         state: &State,
         affected: Affected,
     ) -> Vec<(watch_response::Change, Object)> {
+        if affected.everything { self.compare_all(state) } else { self.compare_ids(state, affected.ids) }
+    }
+
+    /// Compares all selected objects with those that were sent.
+    fn compare_all(&mut self, state: &State) -> Vec<(watch_response::Change, Object)> {
         let mut differences = Vec::new();
-        // Removals are sent first, because a new object may have the name of a removed one.
-        if affected.everything {
-            let now = self.selection.find_objects(&self.core, state).into_iter();
-            let now: Vec<(SortKey, Object)> =
-                now.map(|(key, object)| (key.into_identity(), object)).collect();
-            let current: BTreeSet<&SortKey> = now.iter().map(|(identity, _)| identity).collect();
-            for (identity, before) in &self.sent {
-                // The state keeps only the latest events. When it drops an old one, the client is not
-                // informed, because the event did happen.
-                if !current.contains(identity) && self.selection.filter.kind != Kind::Event {
-                    differences.push((watch_response::Change::Removed, before.clone()));
-                }
+        let found = self.selection.find_objects(&self.core, state).into_iter();
+        let current: Vec<(SortKey, Object)> =
+            found.map(|(key, object)| (key.into_identity(), object)).collect();
+        let current_identities: BTreeSet<&SortKey> = current.iter().map(|(identity, _)| identity).collect();
+        for (identity, before) in &self.sent {
+            // The state keeps only the latest events. When it drops an old one, the client is not
+            // informed, because the event did happen.
+            if !current_identities.contains(identity) && self.selection.filter.kind != Kind::Event {
+                differences.push((watch_response::Change::Removed, before.clone()));
             }
-            for (identity, object) in &now {
-                differences.extend(find_difference(self.sent.get(identity), object));
-            }
-            self.sent = now.into_iter().collect();
-        } else {
-            let mut changed = Vec::new();
-            for id in affected.ids {
-                let identity = SortKey::from_number(id);
-                if let Some(object) = self.selection.find_by_id(state, id) {
-                    changed.extend(find_difference(self.sent.get(&identity), &object));
-                    self.sent.insert(identity, object);
-                } else if let Some(gone) = self.sent.remove(&identity) {
-                    differences.push((watch_response::Change::Removed, gone));
-                }
-            }
-            differences.extend(changed);
         }
+        for (identity, object) in &current {
+            differences.extend(find_difference(self.sent.get(identity), object));
+        }
+        self.sent = current.into_iter().collect();
+        differences
+    }
+
+    /// Compares only the objects with these ids with those that were sent.
+    fn compare_ids(&mut self, state: &State, ids: BTreeSet<u64>) -> Vec<(watch_response::Change, Object)> {
+        let mut differences = Vec::new();
+        let mut added_or_modified = Vec::new();
+        for id in ids {
+            let identity = SortKey::from_number(id);
+            if let Some(object) = self.selection.find_by_id(state, id) {
+                added_or_modified.extend(find_difference(self.sent.get(&identity), &object));
+                self.sent.insert(identity, object);
+            } else if let Some(gone) = self.sent.remove(&identity) {
+                differences.push((watch_response::Change::Removed, gone));
+            }
+        }
+        differences.extend(added_or_modified);
         differences
     }
 

@@ -37,8 +37,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Endpoint {
     core: Arc<Core>,
     channel: Channel,
+    /// Identity of the users of the controller's own `docker.sock`.
     admin: Identity,
-    /// An engine remembers events, commands and builds. All admins share this one.
+    /// Engine that all admins share.
     admins: Arc<Engine>,
     /// Engines of all other clients, so that none sees what belongs to another.
     users: Mutex<HashMap<ClientKey, UserEngine>>,
@@ -61,7 +62,8 @@ struct UserEngine {
 }
 
 impl Endpoint {
-    /// Creates the endpoint. `channel` leads to the gate of this controller.
+    /// Creates the endpoint. `channel` leads to this controller's own gRPC API, through the gate that
+    /// authorizes each call.
     ///
     /// # Errors
     /// When the cluster's id is invalid.
@@ -80,8 +82,9 @@ impl Endpoint {
         Caller::from_peer(Peer::local(self.admin.clone()))
     }
 
-    /// Returns the identity with which a container's calls are forwarded. A leader of an older version knows
-    /// neither containers nor users: it gives an admin all rights, and refuses a user.
+    /// Returns the identity with which a container's calls are forwarded. Its role matters if the leader has
+    /// an older version that knows neither containers nor users. That leader gives an admin all rights and
+    /// refuses a user, so a container with limited rights must appear as a user.
     pub(super) fn choose_container_identity(&self, rights: &Rights) -> Identity {
         Identity { role: if rights.is_admin() { Role::Admin } else { Role::User }, ..self.admin.clone() }
     }
@@ -109,11 +112,13 @@ impl Endpoint {
             }
             Err(status) => return refuse_connection(stream, StatusCode::FORBIDDEN, status.message()).await,
         };
-        let shared = self.find_engine(&caller, &actor);
-        let engine = shared.with_headers(create_headers(&caller));
+        // This reference is held until the connection ends, which tells `forget_idle_clients` that the engine
+        // is in use.
+        let shared_engine = self.find_engine(&caller, &actor);
+        let engine = shared_engine.with_headers(create_headers(&caller));
         let check = RightsCheck::new(self.core.clone(), caller, actor.rights);
         serve_connection(engine, CheckedConnection::new(stream, check)).await;
-        drop(shared);
+        drop(shared_engine);
     }
 
     fn find_engine(&self, caller: &Caller, actor: &Actor) -> Arc<Engine> {
@@ -146,6 +151,7 @@ impl Endpoint {
             // client.
             let state = self.core.published.state();
             users.retain(|ClientKey { rights, .. }, user| {
+                // Besides the map, only open connections hold references.
                 if Arc::strong_count(&user.engine) > 1 {
                     user.used = Instant::now();
                 }

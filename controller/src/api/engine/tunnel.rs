@@ -44,7 +44,7 @@ impl EngineApi for EngineService {
             request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default().to_owned());
         let state = self.core.read_latest().await?.state;
         let endpoint = self.endpoint.clone();
-        let found = match find_container(&state, node, named_task.as_deref()) {
+        let caller_or_refusal = match find_container(&state, node, named_task.as_deref()) {
             Ok((task, rights)) if named_task.is_some() => Ok(Caller::from_container(
                 endpoint.choose_container_identity(&rights),
                 task,
@@ -56,7 +56,7 @@ impl EngineApi for EngineService {
         };
         let (server, responses) = open_tunnel(request.into_inner());
         tokio::spawn(async move {
-            match found {
+            match caller_or_refusal {
                 Ok(caller) => endpoint.serve(caller, server).await,
                 // The refusal is an HTTP response. If this call failed instead, the agent would tell the
                 // container that it cannot reach the cluster.
@@ -71,7 +71,8 @@ impl EngineApi for EngineService {
 /// Waits until the container is no longer on the node, because it was moved or the node was removed from the
 /// cluster.
 async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named_task: Option<String>) {
-    // Refused connections end by themselves, after the client has received the reason.
+    // The first check is delayed, so that a refused client still receives the reason. Its connection then
+    // ends by itself.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         checks.tick().await;
@@ -88,6 +89,7 @@ fn find_container(
     node: Option<NodeId>,
     named_task: Option<&str>,
 ) -> Result<(TaskId, Rights), &'static str> {
+    // A node's load lists its tasks that have not ended.
     let tasks = node.and_then(|node| state.find_load(node)).into_iter().flat_map(|load| load.tasks.iter());
     let candidates = tasks.filter(|id| named_task.is_none_or(|named_task| named_task.parse() == Ok(**id)));
     let mut containers_with_socket = candidates.filter_map(|id| {

@@ -23,8 +23,10 @@ use wharf_proto::v1::{
     metrics_api_client::MetricsApiClient, metrics_api_server::MetricsApi, open_stream, stream_data::Data,
 };
 
-/// Longest wait for the agents, and for another controller. Prometheus gives up after 10 s.
+/// Longest wait for the agents. It is shorter than `CONTROLLER_TIMEOUT`, so that the leader can answer in
+/// time.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longest wait for another controller. Prometheus gives up after 10 s.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which scrapes share the counters of the agents, so that frequent scrapes cannot overload the
 /// agents.
@@ -92,7 +94,8 @@ impl Collector {
         Some(response.ok()?.ok()?.into_inner())
     }
 
-    /// Returns `None` unless this controller leads.
+    /// Returns the counters of all responding agents, or `None` if this controller is not the leader.
+    /// Concurrent scrapes wait for the lock of the cache, and so share one round of requests.
     async fn ask_agents(&self) -> Option<ClusterUsage> {
         let sessions = self.core.extension::<Dispatcher>().current_sessions()?;
         let mut cached = self.usage.lock().await;
@@ -101,10 +104,10 @@ impl Collector {
         }
         let state = self.core.published.state();
         let deadline = Instant::now() + AGENTS_TIMEOUT;
-        let nodes: Vec<NodeId> =
+        let responding: Vec<NodeId> =
             state.nodes().map(|node| node.id).filter(|id| sessions.is_responding(*id)).collect();
-        let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-        let answers = stream::iter(nodes).map(|node| timeout_at(deadline, ask_agent(&sessions, node)));
+        let count = u32::try_from(responding.len()).unwrap_or(u32::MAX);
+        let answers = stream::iter(responding).map(|node| timeout_at(deadline, ask_agent(&sessions, node)));
         let answers: Vec<_> = answers.buffer_unordered(PARALLEL_REQUESTS).collect().await;
         // Agents that have timed out or failed are left out.
         let nodes = answers.into_iter().filter_map(|answer| answer.unwrap_or(None)).collect();
@@ -114,7 +117,7 @@ impl Collector {
     }
 }
 
-/// Returns the id of a node with its counters. Agents of older versions answer with an error.
+/// Returns the id of a node with its counters, or `None` if the request fails, as it does with older agents.
 async fn ask_agent(sessions: &Sessions, node: NodeId) -> Option<(String, NodeUsage)> {
     let mut stream =
         sessions.open_stream(node, open_stream::What::Usage(GetMetricsRequest::default())).await.ok()?;

@@ -7,12 +7,12 @@ use wharf_cluster::{ids::ControllerId, state::State};
 use wharf_identity::Credentials;
 use wharf_metrics::{Labels, Page};
 
-/// Returns the label of a controller. A machine can have the name of the one that it replaces, but series
-/// must differ.
+/// Returns the value of the label `controller`. A new controller can have the name of the one that it
+/// replaces, but their series must differ. So the later one gets its id appended: `NAME (ID)`.
 pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
-    let Some(own) = state.controller(id) else { return id.to_string() };
-    let is_taken = state.controllers().any(|other| other.id < id && other.name == own.name);
-    if is_taken { format!("{} ({id})", own.name) } else { own.name.clone() }
+    let Some(controller) = state.controller(id) else { return id.to_string() };
+    let is_taken = state.controllers().any(|other| other.id < id && other.name == controller.name);
+    if is_taken { format!("{} ({id})", controller.name) } else { controller.name.clone() }
 }
 
 /// Returns the metrics of this controller in the text format.

@@ -116,6 +116,7 @@ async fn answer(
         Ok(_) => None,
         Err(_) => Some(logins.acquire(caller.remote_address().ip()).await),
     };
+    // A successful read also brings `core.published` up to date, which the second check uses.
     let latest =
         timeout(READ_TIMEOUT, core.read_latest()).await.ok().and_then(Result::ok).map(|view| view.state);
     let rights = match find_rights(&core.published.state(), caller, &request.headers) {
@@ -124,6 +125,8 @@ async fn answer(
             return refuse_reader(&audit::record_refused_call(core, caller, None, "Metrics", status));
         }
     };
+    // The token has authenticated the connection, so the limits for anonymous connections no longer apply to
+    // it.
     if let Some(peer) = caller.peer() {
         peer.mark_authenticated();
     }
@@ -148,7 +151,8 @@ async fn answer_metrics(collector: &Collector, latest: Option<Arc<State>>, right
         )
     );
     let write = move || {
-        // Without a leader, `wharf_cluster_up` tells why the series are missing.
+        // Without a confirmed state, the problems are left out. `wharf_cluster_up` then shows why they are
+        // missing.
         if let Ok(list) = problems
             && latest.is_some()
         {
@@ -165,7 +169,7 @@ async fn answer_metrics(collector: &Collector, latest: Option<Arc<State>>, right
 
 /// Answers `/targets`. The parameters `network=NAME` in `query` name the networks of the scraper.
 fn answer_targets(latest: Option<&State>, rights: &Rights, query: &str) -> Response<Body> {
-    // Prometheus keeps its last list after an error.
+    // An error is better than an outdated list, because Prometheus keeps its last list after an error.
     let Some(state) = latest else {
         return create_response(
             StatusCode::SERVICE_UNAVAILABLE,

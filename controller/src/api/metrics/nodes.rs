@@ -44,6 +44,7 @@ fn add_state(page: &mut Page, labels: &Labels, state: &State, node: &Node) {
     add("wharf_node_trouble", "1 if the agent reports a problem, such as a full disk.", has_trouble.into());
     add("wharf_node_tasks", "Tasks that have not ended.", load.tasks.len() as u64);
     add("wharf_node_reserved_memory_bytes", "Memory that tasks have reserved.", load.reserved.memory);
+    // `to_seconds` only divides, here from billionths of a CPU to CPUs.
     page.add(
         "wharf_node_reserved_cpus",
         "CPUs that tasks have reserved.",
@@ -52,7 +53,8 @@ fn add_state(page: &mut Page, labels: &Labels, state: &State, node: &Node) {
     );
 }
 
-/// Adds the ages of the copies that a node keeps as the standby, for the volumes that a reader may see.
+/// Adds the age of each standby copy that this node keeps of another node's volume, for the volumes that the
+/// reader may see. Reports about volumes for which the state names another standby node are ignored.
 fn add_standbys(
     page: &mut Page,
     labels: &Labels,
@@ -72,8 +74,8 @@ fn add_standbys(
     }
 }
 
-/// Adds the containers that a reader may see. Names come from the state, so a node cannot report for another
-/// one.
+/// Adds the containers that a reader may see. The agent sends only task ids and counters. Names come from the
+/// state, and tasks of other nodes are ignored, so a node cannot forge the series of another node.
 fn add_containers(
     page: &mut Page,
     labels: &Labels,

@@ -17,7 +17,8 @@ struct Series<'a> {
     state: &'a str,
 }
 
-/// Returns the value of the label `state`.
+/// Returns the value of the label `state`. A problem is `planned` if an intended action explains it, and a
+/// `consequence` if another problem causes it.
 fn name_state(problem: &Problem) -> &'static str {
     if problem.silenced_until > 0 {
         "silenced"

@@ -30,13 +30,16 @@ struct RequestSeries<'a> {
     protocol: &'a str,
 }
 
-/// Adds the series of a node's proxy. `counters` is what its agent has sent.
+/// Adds the series of a node's proxy. `counters` is the JSON that its agent has sent. Nothing is added if it
+/// cannot be parsed, as for a node without a proxy.
 pub(super) fn add_proxy(page: &mut Page, node: &Labels, rights: &Rights, counters: &[u8]) {
     let Ok(counters) = serde_json::from_slice::<Counters>(counters) else { return };
     let mut sums: BTreeMap<RequestSeries<'_>, RequestCounts> = BTreeMap::new();
     for route in
         counters.routes.iter().filter(|route| rights.is_admin() || rights.allows(Action::Read, &route.stack))
     {
+        // Routers and services are named `NAME@STACK`. A request that has none is counted only for its entry
+        // point.
         let name_object = |name: &str| (!name.is_empty()).then(|| format!("{name}@{}", route.stack));
         for (RequestKind { code, entrance, method, protocol }, counts) in &route.requests {
             let objects = [
@@ -99,7 +102,8 @@ fn add_requests(page: &mut Page, prefix: &str, labels: &Labels, counts: &Request
 
 /// Adds a series for each route that the reader may see.
 pub(super) fn add_routes(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
-    // Several services of a stack can have routers with the same name.
+    // Whether a route is unusable, by stack and name. Several services of a stack can have routers with the
+    // same name. These share one series, which is 1 if any of them is unusable.
     let mut routes: BTreeMap<(String, String), bool> = BTreeMap::new();
     for route in describe_routes(state, &Routing::derive(state), rights, "", now) {
         *routes.entry((route.stack, route.name)).or_default() |= route.unusable;

@@ -11,14 +11,16 @@ use wharf_metrics::{Labels, Page, to_seconds};
 
 /// Adds the services and volumes that a reader may see.
 pub(super) fn add_services(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
-    // A removed service can have the name of a new one.
+    // Services that are being removed are skipped, because a new service with the same name would duplicate
+    // their series.
     for service in state.services().filter(|service| !service.removing) {
         let stack = find_service_owner(&service.name, &service.spec);
         if !rights.allows(Action::Read, stack) {
             continue;
         }
         let labels = Labels::default().with("stack", stack).with("service", &service.name.to_string());
-        // Users stop single containers on purpose, so these have no desired number.
+        // Users stop single containers (`wharf run`, `docker run`) on purpose, so these have no desired
+        // number of tasks.
         if !service.is_run() {
             add_counts(page, &labels, state, service);
         }
@@ -63,6 +65,7 @@ fn add_waiting_tasks(page: &mut Page, labels: &Labels, state: &State, service: &
     page.add("wharf_service_waiting_tasks", "Tasks that do not run yet.", labels, waiting.len());
     page.add("wharf_service_waiting_seconds", "Age of the oldest of them.", labels, to_seconds(age, 1e3));
     let unplaced = waiting.iter().filter(|task| task.node.is_none()).count();
+    // The scheduler records a reason for each template version. That of the newest version is shown.
     if let Some((_, reason)) = service.unplaced.get_max()
         && unplaced > 0
     {
@@ -94,7 +97,7 @@ fn add_last_run(page: &mut Page, labels: &Labels, service: &Service) {
     }
 }
 
-/// Adds the series of a slot. Its name stays when its task is replaced, so its restarts form one counter.
+/// Adds the series of a slot. All tasks of a slot have the same name, so their restarts form one counter.
 fn add_slot(
     page: &mut Page,
     labels: &Labels,
@@ -104,12 +107,15 @@ fn add_slot(
 ) {
     let Some(newest) = tasks.iter().max_by_key(|task| task.id) else { return };
     let labels = labels.with("task", &state.task_name(newest));
+    // Only a standalone container has this status. Its node restarts it within the same task, and counts that
+    // there.
     let container = newest.status.container.as_deref();
     let restarts = container.map_or(newest.restarts, |container| container.restarts);
     // The runs of a job share its slots, so their restarts form no counter.
     if !service.spec.has_runs() {
         page.add("wharf_task_restarts_total", "Restarts since the settings have changed.", &labels, restarts);
     }
+    // The maximum by id is the newest task that has an exit reason.
     let ends = tasks.iter().filter_map(|task| Some((task.id, find_exit_reason(task)?)));
     if let Some((_, reason)) = ends.max() {
         page.add(
@@ -130,7 +136,8 @@ fn add_slot(
     }
 }
 
-/// Returns `None` if the program has not ended, or if the cluster has stopped it.
+/// Returns the value of the label `reason`, or `None` if the program has not ended, or if the cluster has
+/// stopped it.
 fn find_exit_reason(task: &Task) -> Option<&'static str> {
     let status = &task.status;
     match (status.state, status.exit) {
@@ -140,6 +147,7 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
             Some("unhealthy")
         }
         (TaskState::Rejected, _) | (TaskState::Failed, None) => Some("not-started"),
+        // The task of a standalone container stays `Running` after its program has exited.
         (TaskState::Complete | TaskState::Failed | TaskState::Running, Some(exit)) => {
             Some(if exit.code == 0 { "completed" } else { "error" })
         }

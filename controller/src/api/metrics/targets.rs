@@ -10,8 +10,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the targets that a reader may see. `networks` are the networks of the scraper; it is in all of
-/// them if the list is empty.
+/// Returns the targets that a reader may see, in Prometheus's format. `networks` are the networks to which
+/// the scraper is connected. If the list is empty, the scraper is assumed to be in all networks.
 pub(super) fn list_targets(state: &State, rights: &Rights, networks: &[&str]) -> Value {
     let running =
         state.tasks().filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
@@ -40,8 +40,11 @@ fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Tas
     Some(json!({ "targets": [find_address(state, networks, task, container, port)?], "labels": labels }))
 }
 
-/// Returns the address at which the scraper reaches a port of a task: in a shared network, or else on the
-/// task's node.
+/// Returns the address at which the scraper reaches a port of a task. The first of these that exists is used:
+///
+/// 1. the task's address in a network that it shares with the scraper
+/// 2. the node's address, if the task uses the host's network
+/// 3. the published port on the task's node, unless it is bound to a loopback address
 fn find_address(
     state: &State,
     networks: &[&str],

@@ -63,7 +63,8 @@ impl Vault {
         section: Section<'_>,
         node: NodeId,
     ) -> Result<OpenRepository> {
-        // The credentials decrypt nothing, but their holder can delete the files of all sections.
+        // The credentials for the storage decrypt nothing, but their holder can delete the files of all
+        // sections. So only trusted nodes get them.
         if !repository.credentials.is_empty() && !state.node(node).is_some_and(|node| state.is_trusted(node))
         {
             let name = state.node_name(node);

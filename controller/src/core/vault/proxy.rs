@@ -24,6 +24,7 @@ pub enum ProxySecret<'a> {
 }
 
 impl ProxySecret<'_> {
+    /// Returns the additional authenticated data that binds a ciphertext to this purpose.
     fn name(self) -> String {
         match self {
             ProxySecret::SiteKey(fingerprint) => format!("proxy/certificate/{fingerprint}"),
@@ -38,7 +39,7 @@ impl Vault {
     /// Encrypts data for the state.
     ///
     /// # Errors
-    /// When the cluster or this controller has no key yet.
+    /// When the cluster or this controller has no key yet, or the encryption fails.
     pub fn encrypt_for_proxy(
         &self,
         state: &State,
@@ -54,7 +55,8 @@ impl Vault {
     /// Reverses [`Vault::encrypt_for_proxy`].
     ///
     /// # Errors
-    /// When this controller does not have the key.
+    /// When this controller does not have the key, or the data is damaged or was encrypted for another
+    /// purpose.
     pub fn decrypt_for_proxy(
         &self,
         state: &State,

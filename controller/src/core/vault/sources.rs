@@ -24,17 +24,18 @@ fn name_secret(source: &str, secret: SourceSecret) -> String {
 }
 
 impl Vault {
-    fn seal_for_source(&self, state: &State, name: &str, plain: &[u8]) -> Result<Blob, Status> {
+    /// Encrypts data. `name` is authenticated with it, so decrypting needs the same `name`.
+    fn encrypt_for_source(&self, state: &State, name: &str, plain: &[u8]) -> Result<Blob, Status> {
         let encrypted = self.key_for_new_data(state)?.encrypt(name, plain);
         encrypted.map(Blob::from).map_err(|error| Status::internal(format!("cannot encrypt {name}: {error}")))
     }
 
-    fn open_for_source(&self, state: &State, name: &str, encrypted: &Blob) -> Result<Vec<u8>, Status> {
+    fn decrypt_for_source(&self, state: &State, name: &str, encrypted: &Blob) -> Result<Vec<u8>, Status> {
         let plain = self.key_for_stored_data(state)?.decrypt(name, encrypted.bytes());
         plain.map_err(|error| Status::internal(format!("cannot decrypt {name}: {error}")))
     }
 
-    /// Gives a source a secret. An empty one is removed.
+    /// Encrypts a secret and stores it in `source`. If `plain` is empty, the secret is removed instead.
     pub(crate) fn store_source_secret(
         &self,
         state: &State,
@@ -46,7 +47,7 @@ impl Vault {
         if !plain.is_empty() {
             source
                 .secrets
-                .insert(secret, self.seal_for_source(state, &name_secret(&source.name, secret), plain)?);
+                .insert(secret, self.encrypt_for_source(state, &name_secret(&source.name, secret), plain)?);
         }
         Ok(())
     }
@@ -59,7 +60,11 @@ impl Vault {
         secret: SourceSecret,
     ) -> Result<Option<Vec<u8>>, Status> {
         let name = name_secret(&source.name, secret);
-        source.secrets.get(&secret).map(|encrypted| self.open_for_source(state, &name, encrypted)).transpose()
+        source
+            .secrets
+            .get(&secret)
+            .map(|encrypted| self.decrypt_for_source(state, &name, encrypted))
+            .transpose()
     }
 
     /// Returns the variables of a source for its Compose files.
@@ -75,14 +80,14 @@ impl Vault {
             .map_err(|_| Status::internal("the variables of the source are damaged"))
     }
 
-    /// Encrypts the plan of a stack, whose differences can contain values.
+    /// Encrypts the plan of a stack, because the differences that it lists can contain secret values.
     pub(crate) fn encrypt_plan(
         &self,
         state: &State,
         stack: &str,
         plan: &PlanStackResponse,
     ) -> Result<Blob, Status> {
-        self.seal_for_source(state, &format!("source/{stack}/plan"), &plan.encode_to_vec())
+        self.encrypt_for_source(state, &format!("source/{stack}/plan"), &plan.encode_to_vec())
     }
 
     /// Reverses [`Vault::encrypt_plan`].
@@ -92,7 +97,7 @@ impl Vault {
         stack: &str,
         plan: &Blob,
     ) -> Result<PlanStackResponse, Status> {
-        let plain = self.open_for_source(state, &format!("source/{stack}/plan"), plan)?;
+        let plain = self.decrypt_for_source(state, &format!("source/{stack}/plan"), plan)?;
         PlanStackResponse::decode(plain.as_slice())
             .map_err(|error| Status::internal(format!("the plan is damaged: {error}")))
     }

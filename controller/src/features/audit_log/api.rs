@@ -67,7 +67,8 @@ pub(super) fn convert_record(state: &State, record: &AuditRecord) -> AuditEntry 
 }
 
 fn is_selected(request: &ReadAuditRequest, AuditRecord { at, entry, .. }: &AuditRecord) -> bool {
-    // `admin c1-0a1b2c3d` and `node a1` also match their second word.
+    // Some users are recorded with their kind, as in `admin c1-0a1b2c3d` or `node a1`. The name alone matches
+    // these too.
     let is_user = entry.user == request.user
         || entry.user.split_once(' ').is_some_and(|(_, name)| name == request.user);
     (request.user.is_empty() || is_user)
@@ -89,37 +90,42 @@ fn select_entries(state: &State, request: &ReadAuditRequest) -> Vec<AuditEntries
         position: records.last().map_or(0, |last| last.sequence),
     };
     let mut messages: Vec<_> = records.chunks(ENTRIES_PER_MESSAGE).map(create_message).collect();
+    // The final position is the end of the log, so that entries that were not selected are not examined
+    // again.
     let last = messages.pop().unwrap_or_default();
     messages.push(AuditEntries { position: state.last_audit_sequence().max(request.after), ..last });
     messages
 }
 
-/// Sends stored entries, and then new ones if the client follows. Returns `None` when the client is gone.
+/// Sends stored entries, and then new ones if the client follows.
 async fn send_entries(
     core: &Core,
     mut request: ReadAuditRequest,
     client: &mpsc::Sender<Result<AuditEntries, Status>>,
-) -> Option<()> {
+) {
     loop {
         let messages = select_entries(&core.published.state(), &request);
         for message in messages {
             request.after = message.position;
-            client.send(Ok(message)).await.ok()?;
+            if client.send(Ok(message)).await.is_err() {
+                return;
+            }
         }
         if !request.follow {
-            return Some(());
+            return;
         }
+        // `tail` limits only the stored entries.
         request.tail = None;
         // Wait for new entries.
         while core.published.state().last_audit_sequence() <= request.after {
             if request.until.is_some_and(|until| clock::now().0 > until) || client.is_closed() {
-                return Some(());
+                return;
             }
             if core.stopping.is_cancelled() || core.leadership.borrow().leader.is_none() {
-                return client
-                    .send(Err(Status::unavailable("this controller gets no new entries; try another one")))
-                    .await
-                    .ok();
+                let error = Status::unavailable("this controller gets no new entries; try another one");
+                // Fails only if the client has disconnected.
+                let _ = client.send(Err(error)).await;
+                return;
             }
             tokio::time::sleep(FOLLOW_INTERVAL).await;
         }
@@ -157,6 +163,7 @@ impl AuditApi for AuditService {
                 .map(Blob::from)
                 .map_err(|error| Status::internal(format!("cannot encrypt the authorization: {error}")))
         };
+        // An empty URL removes the log server.
         let server = if url.is_empty() {
             None
         } else {
@@ -170,6 +177,7 @@ impl AuditApi for AuditService {
             })
         };
         let response = write(&call, &request_id, Command::SetAuditServer { server }).await?;
+        // The last error concerned the previous settings.
         self.core.extension::<DeliveryError>().0.lock().take();
         Ok(Response::new(response))
     }
@@ -187,6 +195,7 @@ impl AuditApi for AuditService {
         Ok(Response::new(status.unwrap_or_default()))
     }
 
+    /// Commits an audit entry or a certificate's record for a follower, which cannot propose commands itself.
     async fn commit_record(
         &self,
         request: Request<CommitRecordRequest>,

@@ -41,15 +41,14 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     core.extension::<DeliveryError>().0.lock().take();
     loop {
         let state = core.published.state();
-        let server =
-            state.audit_server().filter(|server| server.delivered < state.last_audit_sequence()).cloned();
-        let batch = server.map(|server| (create_batch(&state, server.delivered), server));
-        // An old state must not be kept during a slow request.
+        let batch = create_batch(&state);
+        // The state is released, so that a slow request does not keep an old version of it in memory.
         drop(state);
-        let Some(((body, sequence), server)) = batch else {
+        let Some(Batch { server, body, last_sequence: sequence }) = batch else {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
+        // After a full batch, more entries are probably waiting, so the next one is sent at once.
         let is_full = body.len() >= BATCH_BYTES;
         let delay = match send(&core, &mut client, &server, body).await {
             Ok(()) => {
@@ -73,23 +72,34 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     }
 }
 
-/// Returns the lines of the next entries, and the number of the last of them.
-fn create_batch(state: &State, delivered: u64) -> (Vec<u8>, u64) {
+/// Entries for one request.
+struct Batch {
+    server: Arc<AuditServer>,
+    /// One line of JSON for each entry.
+    body: Vec<u8>,
+    /// Sequence number of the last entry.
+    last_sequence: u64,
+}
+
+/// Returns the next entries to send, or `None` if there is no log server, or it has accepted all entries.
+fn create_batch(state: &State) -> Option<Batch> {
+    let server = state.audit_server().filter(|server| server.delivered < state.last_audit_sequence())?;
     let mut body = Vec::new();
-    let mut sequence = delivered;
-    for record in state.audit_records_after(delivered) {
+    let mut last_sequence = server.delivered;
+    for record in state.audit_records_after(server.delivered) {
         // Texts and numbers can always be written to memory.
         let _ = serde_json::to_writer(&mut body, &convert_record(state, &record));
         body.push(b'\n');
-        sequence = record.sequence;
+        last_sequence = record.sequence;
         if body.len() >= BATCH_BYTES {
             break;
         }
     }
-    (body, sequence)
+    Some(Batch { server: server.clone(), body, last_sequence })
 }
 
-/// Sends one request. `cached` is the client of earlier requests, with the authorities that it trusts.
+/// Sends one request. `cached` holds the CA certificates (PEM) and the HTTP client of the previous request.
+/// That client is reused while the server's CA certificates stay the same.
 async fn send(
     core: &Core,
     cached: &mut Option<(String, Client)>,

@@ -33,6 +33,7 @@ pub(super) async fn call_plugin(
     let request = create_request(core, volume, call).map_err(|error| failed(format!("{error:#}")))?;
     let opened = sessions.open_stream(call.node, What::Csi(request)).await;
     let mut stream = opened.map_err(|error| failed(format!("node {node}: {error}")))?;
+    // If the agent stops responding, no reply will arrive.
     let session_ended = async {
         while sessions.is_responding(call.node) {
             tokio::time::sleep(SESSION_INTERVAL).await;
@@ -49,10 +50,12 @@ pub(super) async fn call_plugin(
     }
 }
 
+/// Converts a planned call to the message for the agent, with the volume's settings and decrypted secrets.
 fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> {
     use csi_call::Action as Request;
+    // The driver's id of the object on which the call acts. For a new snapshot, this is the source volume.
     let mut id = call.id.clone();
-    let none = CsiNoArguments {};
+    let no_arguments = CsiNoArguments {};
     let action = match call.action.clone() {
         Action::Create { origin: CsiOrigin::SnapshotOf(source), .. } => {
             id = source;
@@ -69,18 +72,20 @@ fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> 
                 default_fs_type,
             })
         }
-        Action::Delete { origin } if origin.is_snapshot() => Request::DeleteSnapshot(none),
-        Action::Delete { .. } => Request::DeleteVolume(none),
+        Action::Delete { origin } if origin.is_snapshot() => Request::DeleteSnapshot(no_arguments),
+        Action::Delete { .. } => Request::DeleteVolume(no_arguments),
         Action::Attach { node_id, .. } => Request::Attach(node_id),
         Action::Detach { node_id, .. } => Request::Detach(node_id),
         Action::Mount { context, tasks } => {
             Request::Mount(CsiMount { context, tasks: tasks.iter().map(ToString::to_string).collect() })
         }
-        Action::Unmount => Request::Unmount(none),
+        Action::Unmount => Request::Unmount(no_arguments),
     };
     let mut spec: CsiSpec = volume.spec.csi.as_deref().map(Into::into).unwrap_or_default();
     let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
     let is_creating = matches!(call.action, Action::Create { .. });
+    // If the spec names no file system type, calls for an existing volume use the type that was recorded for
+    // it.
     if let Some(handle) = handle
         && spec.fs_type.is_empty()
         && !is_creating
@@ -96,7 +101,8 @@ fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> 
         context: call.context.clone(),
         spec: Some(spec),
         secrets: match read_secrets(core, volume) {
-            // An unmount needs no secrets. The agent uses them only to redact its error messages.
+            // An unmount proceeds even if the secrets cannot be read. The agent would use them only to redact
+            // its error messages.
             Err(_) if call.action == Action::Unmount => BTreeMap::new(),
             secrets => secrets?,
         },

@@ -1,9 +1,9 @@
 //! Loop of the leader that reconciles CSI volumes: it creates, attaches, mounts and deletes them.
 //!
 //! In each round, `plan_volume` decides the next *step* of each idle volume. A step is either a command to
-//! propose or a call to the CSI plugin, and runs as a task of its own. A volume has at most one step at a
-//! time, and never waits for another volume. Steps are aborted when this loop ends. Their progress is in the
-//! replicated state, from which the next leader continues.
+//! propose or a call to the CSI plugin, and runs as a tokio task of its own. A volume has at most one step at
+//! a time, and never waits for another volume. Steps are aborted when this loop ends. Their progress is in
+//! the volume's *record* in the replicated state (`volume.csi`), from which the next leader continues.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,78 +22,117 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     csi::{Call, Plan, Retries, plan_volume},
-    model::Volume,
+    ids::Timestamp,
+    model::{Task, Volume},
     state::State,
 };
 
-/// Poll interval while no step ends. `IDLE_INTERVAL` applies without CSI volumes.
+/// Time until the next round, unless a step ends earlier.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// Replaces `INTERVAL` while there are no CSI volumes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the loop is doing for a volume.
 enum Activity {
+    /// No step runs. `Retries` has the backoff of the volume's failed calls.
     Idle(Retries),
     /// The step owns the volume's retries, and returns them when it ends.
     StepRunning,
 }
 
+/// The running steps, and what the loop is doing for each volume.
+#[derive(Default)]
+struct Steps {
+    /// Each step returns the retries of its volume.
+    running: JoinSet<Retries>,
+    volume_by_step: HashMap<Id, Arc<str>>,
+    activities: BTreeMap<Arc<str>, Activity>,
+}
+
+/// Runs rounds until the loop is aborted.
 pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
-    // Each step returns the retries of its volume.
-    let mut steps: JoinSet<Retries> = JoinSet::new();
-    let mut volume_by_step: HashMap<Id, Arc<str>> = HashMap::new();
-    let mut activities: BTreeMap<Arc<str>, Activity> = BTreeMap::new();
+    let mut steps = Steps::default();
     loop {
         let state = core.published.state();
         let now = core.proposer.now();
         let volumes: Vec<&Arc<Volume>> = state.volumes().filter(|volume| volume.csi.is_some()).collect();
-        let users = if volumes.is_empty() { BTreeMap::new() } else { state.list_csi_users() };
-        activities.retain(|name, activity| {
+        let tasks_by_volume = if volumes.is_empty() { BTreeMap::new() } else { state.list_csi_users() };
+        // Forget the volumes that no longer exist.
+        steps.activities.retain(|name, activity| {
             matches!(activity, Activity::StepRunning) || state.volume(name).is_some()
         });
         for &volume in &volumes {
-            let entry =
-                activities.entry(volume.name.clone()).or_insert_with(|| Activity::Idle(Retries::default()));
-            let Activity::Idle(mut retries) = std::mem::replace(entry, Activity::StepRunning) else {
-                continue;
-            };
-            let users = users.get(&*volume.name).map_or(&[][..], Vec::as_slice);
-            // The lock is read after the state. If a job ends in between, it has changed the volume's record,
-            // so a command that was planned from the old record has no effect.
-            let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name);
-            let Plan { command, calls, .. } = plan_volume(&state, volume, users, has_job, now);
-            // After a change of the leader, agents need some time to connect.
-            let mut due = retries.select_due(&state, volume, &calls, now).into_iter();
-            let core = core.clone();
-            let sessions = sessions.clone();
-            let step = match (command, due.find(|call| sessions.is_responding(call.node))) {
-                (Some(command), _) => steps.spawn(async move {
-                    propose(&core, command).await;
-                    retries
-                }),
-                (None, Some(call)) => {
-                    let state = state.clone();
-                    let volume = volume.clone();
-                    let call = call.clone();
-                    steps.spawn(async move {
-                        make_call(&core, &sessions, (&state, &volume), &call, &mut retries).await;
-                        retries
-                    })
-                }
-                (None, None) => {
-                    *entry = Activity::Idle(retries);
-                    continue;
-                }
-            };
-            volume_by_step.insert(step.id(), volume.name.clone());
+            let tasks = tasks_by_volume.get(&*volume.name).map_or(&[][..], Vec::as_slice);
+            steps.start_next(&core, &sessions, &state, volume, tasks, now);
         }
+        steps.collect_ended(if volumes.is_empty() { IDLE_INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+impl Steps {
+    /// Starts the next step of a volume, if the volume is idle and has something to do. A command has
+    /// precedence over a call. `tasks` are the tasks that use the volume.
+    fn start_next(
+        &mut self,
+        core: &Arc<Core>,
+        sessions: &Arc<Sessions>,
+        state: &Arc<State>,
+        volume: &Arc<Volume>,
+        tasks: &[&Arc<Task>],
+        now: Timestamp,
+    ) {
+        let activity =
+            self.activities.entry(volume.name.clone()).or_insert_with(|| Activity::Idle(Retries::default()));
+        // The retries are taken out for the step. They are put back below if no step starts.
+        let Activity::Idle(mut retries) = std::mem::replace(activity, Activity::StepRunning) else {
+            return;
+        };
+        // A volume job (a snapshot or restore) holds this lock. The lock is read after the state. If a job
+        // ends in between, it has changed the volume's record, so a command that was planned from the old
+        // record has no effect.
+        let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name);
+        let Plan { command, calls, .. } = plan_volume(state, volume, tasks, has_job, now);
+        let mut due_calls = retries.select_due(state, volume, &calls, now).into_iter();
+        // After a change of the leader, agents need some time to connect. Their calls wait, instead of
+        // failing.
+        let next_call = due_calls.find(|call| sessions.is_responding(call.node));
+        let core = core.clone();
+        let sessions = sessions.clone();
+        let step = match (command, next_call) {
+            (Some(command), _) => self.running.spawn(async move {
+                propose(&core, command).await;
+                retries
+            }),
+            (None, Some(call)) => {
+                let state = state.clone();
+                let volume = volume.clone();
+                let call = call.clone();
+                self.running.spawn(async move {
+                    make_call(&core, &sessions, (&state, &volume), &call, &mut retries).await;
+                    retries
+                })
+            }
+            (None, None) => {
+                *activity = Activity::Idle(retries);
+                return;
+            }
+        };
+        self.volume_by_step.insert(step.id(), volume.name.clone());
+    }
+
+    /// Waits until a step ends, for at most `max_wait`. Then marks the volumes of all ended steps as idle.
+    async fn collect_ended(&mut self, max_wait: Duration) {
         let mut ended = tokio::select! {
-            Some(ended) = steps.join_next_with_id() => Some(ended),
-            () = tokio::time::sleep(if volumes.is_empty() { IDLE_INTERVAL } else { INTERVAL }) => None,
+            Some(ended) = self.running.join_next_with_id() => Some(ended),
+            () = tokio::time::sleep(max_wait) => None,
         };
         while let Some(step) = ended {
+            // A step that has panicked has lost its retries.
             let (id, retries) = step.unwrap_or_else(|panic| (panic.id(), Retries::default()));
-            activities.extend(volume_by_step.remove(&id).map(|name| (name, Activity::Idle(retries))));
-            ended = steps.try_join_next_with_id();
+            if let Some(name) = self.volume_by_step.remove(&id) {
+                self.activities.insert(name, Activity::Idle(retries));
+            }
+            ended = self.running.try_join_next_with_id();
         }
     }
 }
@@ -130,12 +169,13 @@ async fn make_call(
     }
     let now = core.proposer.now();
     let recorded = change_csi_record(core, &name, |_, csi| {
+        // The result is dropped if the volume was replaced by another one of the same name meanwhile.
         if csi.identity == planned.identity {
             call.record_result(csi, &result, now);
         }
         Ok(())
     });
-    // If the result is lost, the call is repeated.
+    // If the result could not be stored, the retries stay unchanged, so that the call is repeated.
     if recorded.await.is_ok() {
         retries.record(state, volume, call, result.err().map(|error| error.kind), now);
     }

@@ -113,13 +113,15 @@ pub(crate) async fn restore(
             "the first message of a restore must contain a certificate request and the file's size",
         ));
     };
+    // The stager writes the backup to the data directory, from which the controller restores it at its next
+    // start.
     let (stager, backup) = receive(core, stream, begin.size).await?;
     let response = issue_certificate(&backup.state, &core.timings, &begin.csr_pem, &admin.id)?;
     tracing::warn!(%remote, %admin, cluster = response.cluster_id, "replacing this cluster by one from a backup");
     let task_core = core.clone();
     let result = tokio::spawn(async move {
-        // Runs as a separate task, so that the replacement completes even if the client disconnects. The
-        // controller then starts again with the restored state.
+        // Runs as a separate tokio task, so that the replacement completes even if the client disconnects.
+        // The controller then starts again with the restored state.
         task_core
             .extension::<ClusterReplacement>()
             .replace_with(&task_core.raft, &task_core.published, stager)
@@ -155,7 +157,8 @@ async fn receive(
         let written = spawn_blocking(move || stager.write(&data).map(|()| stager));
         stager = written.await.map_err(to_status)??;
     }
-    // Errors of the verification name the file, which has no name of its own here.
+    // Errors of the verification name the backup's file. A streamed backup has none, so this text takes its
+    // place.
     let name = Path::new("the backup");
     let verified = spawn_blocking(move || stager.verify(name).map(|backup| (stager, backup)));
     Ok(verified.await.map_err(to_status)??)

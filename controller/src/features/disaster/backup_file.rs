@@ -11,13 +11,13 @@ use wharf_codec::{
     encode_snapshot,
 };
 
-/// Returns the header for the state at a log index.
+/// Returns the header for the state at a log index. It includes the key that encrypts secrets.
 pub(crate) fn create_header(core: &Core, state: &State, index: u64) -> Result<Header, Status> {
     let term = core.raft.status().borrow().term;
     Ok(Header { vault: find_vault_key(core, state)?, ..describe_state(state, index, term)? })
 }
 
-/// Writes a complete backup. Blocks.
+/// Writes a complete backup. This blocks, so it must not run on an async thread.
 pub(crate) fn write_backup(out: impl Write, header: &Header, state: &State) -> io::Result<()> {
     let mut writer = BackupWriter::start(out, header)?;
     encode_snapshot(state, &mut writer)?;

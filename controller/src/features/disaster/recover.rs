@@ -127,6 +127,8 @@ impl Recovery {
     pub fn apply(mut self, now: Timestamp) -> Result<()> {
         let id = self.plan.survivor.id;
         self.state.recover_with(&RecoveryController::Survivor(id), now).ok_or_else(|| removed_error(id))?;
+        // The changed state becomes the snapshot of a new log, in a term that no lost controller can have
+        // reached.
         let log = OfflineLog::open(&self.store)?;
         let term = choose_recovery_term(log.term(), now.0);
         log.replace_with(term, |to| encode_snapshot(&self.state, to))?;
@@ -142,7 +144,8 @@ fn create_plan(log: &OfflineLog<'_>, state: &State, members: &LogMembers) -> Res
     let survivor = state.controller(id).ok_or_else(|| removed_error(id))?.clone();
     let removed: Vec<Controller> =
         state.controllers().filter(|controller| controller.id != id).cloned().collect();
-    // A removed controller leaves the state first, and Raft's members later. The log may end in between.
+    // A removed controller leaves the state first, and Raft's members later. The log may end in between, so
+    // both are checked.
     let is_alone = removed.is_empty() && members.voters == [id.0].into() && members.learners.is_empty();
     Ok(RecoveryPlan {
         cluster_id,

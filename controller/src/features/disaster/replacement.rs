@@ -1,5 +1,7 @@
-//! Replaces a new, empty cluster with one from a backup: the controller stops its replica, puts the backup
-//! into its data directory, and starts again to serve the restored cluster.
+//! Replaces a new, empty cluster with one from a backup: the controller stops its Raft replica, puts the
+//! backup into its data directory, and starts again to serve the restored cluster. The backup arrives
+//! *staged*, as a verified temporary file. *Committing* it renames it to the file that the next start
+//! restores.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -94,10 +96,11 @@ impl ClusterReplacement {
 /// # Errors
 /// When the cluster has data.
 pub fn check_cluster_is_empty(state: &State) -> Result<(), Status> {
-    // This controller does not count.
+    // One controller is skipped, because even an empty cluster has this one.
     let other_controllers = state.controllers().skip(1).map(|_| "more controllers");
-    // The order of a snapshot, in which equal kinds follow one another.
+    // One plural noun, such as "services", for each item that users would miss.
     let kinds = other_controllers.chain(state.snapshot_items().filter_map(|item| item.name_user_data()));
+    // A snapshot lists the items of a kind one after the other, so counting consecutive equal nouns suffices.
     let mut counts: Vec<(&str, usize)> = Vec::new();
     for kind in kinds {
         match counts.last_mut() {

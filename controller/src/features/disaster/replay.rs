@@ -23,9 +23,10 @@ pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the state and the members at the end of the log, including entries that may not be committed. Each
-/// part of the log has the feature level that its reader must support. This version supports all levels up to
-/// `Level::NEWEST`.
+/// Returns the state and the Raft members at the end of the log, including entries that may not be committed.
+///
+/// Snapshots and entries name the feature level that their reader must support. All levels that this program
+/// knows are accepted (`Level::NEWEST`).
 ///
 /// # Errors
 /// When the log cannot be read or decoded.

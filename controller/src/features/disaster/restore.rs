@@ -61,8 +61,9 @@ fn has_controller_data(data_dir: &DataDir, store: &LogStore) -> anyhow::Result<b
         || data_dir.join_marker().exists()?)
 }
 
-/// Checks that a data directory was restored from `file`. A restored controller is restarted with the same
-/// arguments; another file is an error, because it would silently not be restored.
+/// Checks that a data directory was restored from `file`. That is normal, because a restored controller is
+/// restarted with the same arguments. Any other file is an error, because ignoring it would let the user
+/// believe that it was restored.
 fn check_same_backup(data_dir: &DataDir, file: &Path) -> Result<(), RestoreError> {
     let restored = data_dir.restored_checksum().read()?;
     let is_same_backup = match File::open(file).and_then(backup::read_checksum) {

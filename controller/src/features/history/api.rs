@@ -34,8 +34,9 @@ use wharf_proto::{
     },
 };
 
-/// Largest number of names in a request, and their largest length in bytes.
+/// Largest number of names in a request.
 const MAX_NAMES: usize = 100;
+/// Longest name in a request, in bytes.
 const MAX_NAME_LENGTH: usize = 1024;
 
 /// Handles requests about the past.
@@ -75,8 +76,11 @@ impl HistoryApi for HistoryService {
         let mut query = choose_steps(&request, clock::now().0).ok_or_else(|| {
             Status::invalid_argument("the time must begin before its end, and end within the last 8 days")
         })?;
+        // The agents filter their data by this list.
         query.readable = Some(list_readable_stacks(&state, &rights, Action::Read));
         let is_for_nodes = request.kind() == Kind::Node;
+        // Choose the nodes to ask. Names of nodes select them directly. Names of services and routes are
+        // passed on in the query, to the nodes that may have data for them.
         let nodes = match request.kind() {
             Kind::Node if !request.names.is_empty() => {
                 let find = |name: &String| {
@@ -100,7 +104,10 @@ impl HistoryApi for HistoryService {
         let mut add_answer = |node: NodeId, answer: Data| {
             let Data::UsageHistory(mut part) = answer else { return };
             if is_for_nodes {
-                part.series.iter_mut().for_each(|series| series.name = state.node_name(node));
+                // A node's series get their name from the state, whatever the agent has sent.
+                for series in &mut part.series {
+                    series.name = state.node_name(node);
+                }
             }
             sum.add(&query, part);
         };

@@ -18,10 +18,12 @@ pub(super) fn list_readable_stacks(state: &State, rights: &Rights, action: Actio
         return readable;
     }
     let declared = state.stacks().map(|stack| (stack.name.as_str(), stack.created.0));
-    // A project of Docker Compose has no record, and exists since its oldest container.
+    // A project of Docker Compose has no stack record. Its containers are services in `RUN_STACK`, whose
+    // labels name the project. It is regarded as created with its oldest container.
     let labelled = state
         .services_of(RUN_STACK)
         .map(|service| (find_service_owner(&service.name, &service.spec), service.created.0));
+    // The built-in `RUN_STACK` has always existed, so its creation time is 0.
     for (stack, created) in declared.chain(labelled).chain([(RUN_STACK, 0)]) {
         if rights.allows(action, stack) {
             let earliest = readable.created.entry(stack.to_owned()).or_insert(created);

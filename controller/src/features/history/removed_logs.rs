@@ -31,10 +31,14 @@ pub(crate) async fn list_removed_logs(
     let mut add_answer = |node: NodeId, answer: Data| {
         let Data::RemovedLogs(answer) = answer else { return };
         for log in answer.logs.into_iter().filter(|log| readable.allows(&log.stack, log.service_created)) {
-            if let Some(id) = log.task_id.parse().ok().filter(|id| state.task(*id).is_none()) {
+            // A task that is still in the state is not removed, although its node no longer has it.
+            if let Ok(id) = log.task_id.parse::<TaskId>()
+                && state.task(id).is_none()
+            {
                 logs.insert(id, RemovedLog { node_id: node.to_string(), ..log });
             }
             if logs.len() > MAX_LOGS {
+                // The lowest id belongs to the oldest task.
                 logs.pop_first();
             }
         }
@@ -50,10 +54,12 @@ pub(crate) async fn list_removed_logs(
 /// # Errors
 /// If it is the name of services in several stacks.
 pub(crate) fn select_named_logs(logs: &mut Vec<RemovedLog>, name: &str) -> Result<(), Status> {
-    // `list_names` returns the names of a log in the order of precedence.
+    // `list_names` returns the names of a log in the order of precedence: `shop/web`, `shop/web.1`, `web`,
+    // `shop`, and the task's id. Only the logs that match in the earliest position are kept.
     let rank = |log: &RemovedLog| log.list_names().iter().position(|known| *known == name);
-    let best = logs.iter().filter_map(rank).min();
-    logs.retain(|log| best.is_some() && rank(log) == best);
+    let best_rank = logs.iter().filter_map(rank).min();
+    logs.retain(|log| best_rank.is_some() && rank(log) == best_rank);
+    // A stack's name rightly matches several services. A short name such as `web` must match only one.
     let services: BTreeSet<&str> =
         logs.iter().filter(|log| log.stack != name).map(|log| log.service.as_str()).collect();
     if services.len() > 1 && !name.contains('/') {

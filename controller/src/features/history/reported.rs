@@ -32,10 +32,11 @@ use wharf_proto::{
 
 /// Time for which the measurements of a node count. In the largest clusters, agents send them every 25 s.
 const LIFETIME: Duration = Duration::from_secs(90);
-/// Largest number of disks of a node, and longest name of a disk or route in bytes.
+/// Largest number of disks of a node.
 const MAX_DISKS: usize = 4;
+/// Longest name of a disk, route or volume, and longest cause of a failure.
 const MAX_NAME_LENGTH: usize = 1024;
-/// Largest number of tasks of a node that a rebalancing knows.
+/// Largest number of tasks per node for which rebalancing learns whether they have volumes of their own.
 const MAX_REPORTED_TASKS: usize = 10_000;
 
 /// Stack and name of a route.
@@ -75,7 +76,8 @@ impl Recent {
 #[derive(Default)]
 pub struct Reported {
     usage: Mutex<Measurements>,
-    /// Sorted hashes. Nodes that may have any name are missing.
+    /// Sorted hashes of the names for which each node has data. A node without an entry may have data for any
+    /// name.
     names: Mutex<BTreeMap<NodeId, Vec<u32>>>,
 }
 
@@ -87,16 +89,18 @@ impl Extension<Sessions> for Reported {
 
 #[derive(Default)]
 struct Measurements {
-    /// Kept up to date with each report, so that reading costs nothing for each pair of a node and a route.
+    /// Sums over all nodes. Each report updates them, so that a read need not add up all routes of all nodes.
+    /// Their field `outcomes` stays empty: `merge_outcomes` computes it for each read.
     sums: Recent,
-    /// Time of each node's report, and its part of the sums.
-    parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
+    /// Arrival time of each node's report, and its request counters, which are subtracted from `sums` when
+    /// the report is replaced or expires.
+    reports: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
     /// Each node's report for rebalancing. Older agents send none.
     balance: BTreeMap<NodeId, NodeReport>,
     /// Time of each route's last successful request. It is kept when the node's report is removed. Otherwise,
     /// older failures at other nodes would be part of the streak again.
     successes: BTreeMap<RouteName, u64>,
-    /// Results of each node, for the routes of `Recent::outcomes`.
+    /// Outcomes that each node has reported, only for the routes that have had failed requests there.
     failures: BTreeMap<NodeId, Vec<(RouteName, RouteOutcomes)>>,
 }
 
@@ -142,32 +146,39 @@ impl Measurements {
     fn merge_outcomes(&self) -> BTreeMap<RouteName, RouteOutcomes> {
         let mut merged = BTreeMap::<RouteName, RouteOutcomes>::new();
         for (name, part) in self.failures.values().flatten() {
-            let all = merged.entry(name.clone()).or_default();
+            let combined = merged.entry(name.clone()).or_default();
             let last_success = self.successes.get(name).copied().unwrap_or(0);
-            let mut streak = std::mem::take(&mut all.streak);
+            // Add this node's failures since the last success, and keep the newest `FAILURE_STREAK` of all.
+            let mut streak = std::mem::take(&mut combined.streak);
             streak.extend(part.streak.iter().filter(|time| **time >= last_success));
             streak.sort_unstable();
             streak.drain(..streak.len().saturating_sub(FAILURE_STREAK));
-            let latest = if part.last_failure >= all.last_failure { part } else { &*all };
-            *all = RouteOutcomes { last_success, streak, ..latest.clone() };
+            // The other fields describe the last failure, so they come from the node with the latest one.
+            let latest = if part.last_failure >= combined.last_failure { part } else { &*combined };
+            *combined = RouteOutcomes { last_success, streak, ..latest.clone() };
         }
         merged
     }
 
+    /// Removes a node's report, and subtracts it from the sums.
     fn remove(&mut self, node: NodeId) {
         self.failures.remove(&node);
         self.sums.clock_offsets.remove(&node);
         self.sums.largest_volumes.remove(&node);
         self.sums.nodes.remove(&node);
         self.balance.remove(&node);
-        if let Some((_, routes)) = self.parts.remove(&node) {
+        if let Some((_, routes)) = self.reports.remove(&node) {
             self.change_sums(&routes, u64::wrapping_sub);
         }
     }
 
+    /// Removes the reports that are older than `LIFETIME`.
     fn expire(&mut self, now: Instant) {
-        let old = self.parts.iter().filter(|(_, (at, _))| now.duration_since(*at) > LIFETIME);
-        Vec::from_iter(old.map(|(node, _)| *node)).into_iter().for_each(|node| self.remove(node));
+        let expired = self.reports.iter().filter(|(_, (arrival, _))| now.duration_since(*arrival) > LIFETIME);
+        let expired_nodes: Vec<NodeId> = expired.map(|(node, _)| *node).collect();
+        for node in expired_nodes {
+            self.remove(node);
+        }
     }
 }
 
@@ -184,6 +195,8 @@ impl Reported {
         measurements.remove(node);
         measurements.change_sums(&routes, u64::wrapping_add);
         measurements.take_outcomes(node, &mut routes);
+        // A clock of 0 means that the agent has not sent its time. The wrapping difference, read as a signed
+        // number, is negative if the node is behind.
         if let Some(clocks) = clocks
             && usage.clock > 0
         {
@@ -195,7 +208,8 @@ impl Reported {
             measurements.sums.largest_volumes.insert(node, volumes);
         }
         measurements.sums.nodes.insert(node, Arc::new(machine));
-        measurements.parts.insert(node, (Instant::now(), routes));
+        measurements.reports.insert(node, (Instant::now(), routes));
+        // `size` is the node's total memory. A report without it is useless for rebalancing.
         if let Some(report) = usage.balance.filter(|report| report.size > 0) {
             let tasks =
                 report.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
@@ -221,7 +235,8 @@ impl Reported {
     pub fn read_recent(&self) -> Recent {
         let mut measurements = self.usage.lock();
         measurements.expire(Instant::now());
-        // By then, the agents have forgotten all earlier failures.
+        // A success is kept only to cancel earlier failures. After `OUTCOME_LIFETIME`, the agents have
+        // forgotten these, so the success can be dropped.
         let oldest = crate::base::clock::now().0.saturating_sub(OUTCOME_LIFETIME);
         measurements.successes.retain(|_, time| *time >= oldest);
         Recent { outcomes: measurements.merge_outcomes(), ..measurements.sums.clone() }
@@ -229,6 +244,8 @@ impl Reported {
 
     /// Replaces the names of which a node has measurements or logs.
     pub(crate) fn set_names(&self, node: NodeId, mut names: StoredNames) {
+        // If the list is incomplete or too long, the entry is removed, so that the node is asked for every
+        // name.
         if names.overflows || names.hashes.len() > MAX_STORED_NAMES {
             self.names.lock().remove(&node);
         } else {
@@ -237,8 +254,8 @@ impl Reported {
         }
     }
 
-    /// Returns the nodes that may have measurements or logs with one of these names. Without names, these are
-    /// all.
+    /// Returns the nodes that may have measurements or logs with one of these names. Returns all nodes if
+    /// `names` is empty.
     pub(super) fn select_nodes(&self, state: &State, names: &[String]) -> Vec<NodeId> {
         let wanted: BTreeSet<u32> = names.iter().map(|name| hash_name(name)).collect();
         let mut stored = self.names.lock();

@@ -14,20 +14,25 @@ use wharf_proto::{
 /// Lengths of steps in minutes.
 const STEPS: [u64; 12] = [1, 2, 5, 10, 20, 30, 60, 120, 180, 360, 720, 1440];
 
-/// Returns a query with the shortest step for which the nodes still have data, and which does not exceed the
-/// number of points. Returns `None` if the requested period is empty.
+/// Returns the query for the agents, with the shortest step that the stored resolution and the number of
+/// points allow. Returns `None` if the requested period is empty, or older than all stored data.
 pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuery> {
+    // The coarsest resolution is kept longest.
+    let (_, longest_retention) = RESOLUTIONS[2];
     let until = if request.until == 0 { now } else { request.until.min(now) };
-    let since = request.since.max(now.saturating_sub(RESOLUTIONS[2].1));
+    let since = request.since.max(now.saturating_sub(longest_retention));
     if since > until {
         return None;
     }
+    // The finest resolution that reaches back to `since`.
     let stored = RESOLUTIONS.into_iter().find(|(_, max_age)| now - since <= *max_age);
     let resolution = stored.map_or(HOUR, |(resolution, _)| resolution);
-    let points = if request.points == 0 { MAX_POINTS } else { request.points.min(MAX_POINTS) };
+    let max_points = if request.points == 0 { MAX_POINTS } else { request.points.min(MAX_POINTS) };
+    // A step must consist of whole stored samples, and the period must touch at most `max_points` steps.
     let fits =
-        |step: &u64| step.is_multiple_of(resolution) && until / step - since / step < u64::from(points);
+        |step: &u64| step.is_multiple_of(resolution) && until / step - since / step < u64::from(max_points);
     let step = STEPS.into_iter().map(|minutes| minutes * MINUTE).find(fits).unwrap_or(DAY);
+    // Widen the period to whole steps. With a step of 10 minutes, 12:03 to 12:27 becomes 12:00 to 12:30.
     let since = since / step * step;
     let until = (until / step + 1) * step;
     Some(UsageQuery { kind: request.kind, since, until, step, ..UsageQuery::default() })
@@ -36,7 +41,7 @@ pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuer
 /// Sum of the answers so far.
 #[derive(Default)]
 pub(super) struct UsageSum {
-    /// Points by their time, by name and stack.
+    /// The points of each series by their time. A series is identified by its name and stack.
     series: BTreeMap<(String, String), BTreeMap<u64, UsagePoint>>,
     /// Counts by time, kind and service.
     marks: BTreeMap<(u64, String, String), u64>,
@@ -54,14 +59,15 @@ impl UsageSum {
                 let at = point.at / query.step * query.step;
                 sums.entry(at).or_insert(UsagePoint { at, ..UsagePoint::default() }).add(point);
             }
-            // The result is the same in whichever order the nodes answer.
+            // Dropping the last series in sort order gives the same result in whichever order the nodes
+            // answer.
             if self.series.len() > MAX_SERIES {
                 self.series.pop_last();
                 self.is_truncated = true;
             }
         }
         for mark in part.marks.into_iter().filter(|mark| is_in_range(mark.at)) {
-            // All nodes of a service report the same deployment.
+            // All nodes of a service report the same deployment, so its counts are not added up.
             let added = if mark.kind == DEPLOYMENT { 0 } else { mark.count };
             let count = self.marks.entry((mark.at, mark.kind, mark.service)).or_default();
             *count = count.saturating_add(added);

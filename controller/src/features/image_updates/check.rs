@@ -29,7 +29,7 @@ const LIST_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 
 const UNEXPECTED: &str = "the node has sent an unexpected answer";
 
-/// Image with its digest, and platforms.
+/// Name of an image with its digest, and the platforms whose variants were requested.
 type VariantsKey = (String, Vec<String>);
 
 /// Expensive answers of registries, which one leader keeps between checks.
@@ -37,7 +37,7 @@ type VariantsKey = (String, Vec<String>);
 pub(super) struct AnswerCache {
     /// The variants of a digest never change, and registries count each request for them as a pull.
     variants: Mutex<BTreeMap<VariantsKey, Variants>>,
-    /// Slow lists with the time of their arrival, by image and range.
+    /// Lists of tags that were slow to fetch, with their arrival time, by image and range of versions.
     tags: Mutex<BTreeMap<(String, String), (Instant, ImageTags)>>,
 }
 
@@ -60,9 +60,12 @@ pub(super) struct Check<'a> {
 
 impl Check<'_> {
     /// Returns the new images of the service with their digests.
+    ///
+    /// If the registry does not list its tags, the check continues with the tags that are already known. The
+    /// error of the listing is returned only if that finds no usable image.
     pub(super) async fn find_new_images(&self, policy: &ImagePolicy) -> Result<ImageFindings> {
         let history = &self.service.image_history;
-        let error = match self.list_tags(policy).await {
+        let listing_error = match self.list_tags(policy).await {
             Ok(ImageTags { tags, other_form }) => {
                 let other_form = Some(other_form).filter(|tag| !tag.is_empty());
                 return self.choose(policy, RegistryAnswers { tags, other_form, ..Default::default() }).await;
@@ -71,13 +74,16 @@ impl Check<'_> {
         };
         // Without the list, the present tag and the tags of known candidates can still have an update.
         let tags = history.candidates.iter().map(|known| ImageParts::split(&known.image).tag.to_owned());
-        let found = self.choose(policy, RegistryAnswers { tags: tags.collect(), ..Default::default() }).await;
-        found.ok().filter(|found| found.images.iter().any(|image| !history.skips(image))).ok_or(error)
+        match self.choose(policy, RegistryAnswers { tags: tags.collect(), ..Default::default() }).await {
+            Ok(found) if found.images.iter().any(|image| !history.skips(image)) => Ok(found),
+            _ => Err(listing_error),
+        }
     }
 
     /// Calls `choose_images`, and answers its questions until it has a result.
     async fn choose(&self, policy: &ImagePolicy, mut answers: RegistryAnswers) -> Result<ImageFindings> {
         let platforms = list_platforms(&self.core.published.state(), self.service);
+        // The registry's reason for the last tag that it does not have.
         let mut missing_reason = None;
         loop {
             match choose_images(self.service, policy, &platforms, &answers) {
@@ -98,6 +104,8 @@ impl Check<'_> {
                     answers.digests.insert(name, digest);
                 }
                 Err(Question::Variants(image)) => {
+                    // `image` is `NAME@DIGEST`. It is offered if the registry has just resolved `NAME` to
+                    // this digest, so the registry must also serve its variants.
                     let is_offered = image.split_once('@').is_some_and(|(name, digest)| {
                         answers.digests.get(name).and_then(Option::as_deref) == Some(digest)
                     });
@@ -120,6 +128,8 @@ impl Check<'_> {
         }
     }
 
+    /// Returns the tags in the policy's range of versions. A policy without a range follows only the present
+    /// tag, and needs no list.
     async fn list_tags(&self, policy: &ImagePolicy) -> Result<ImageTags> {
         if policy.find_range().is_none() {
             return Ok(ImageTags::default());
@@ -156,6 +166,7 @@ impl Check<'_> {
                 reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
             }
             Reply::Error(reason) => return Ok(VariantsReply::Refused(reason)),
+            // An older agent ignores the platforms, and only resolves the name.
             Reply::Resolved(_) => return Ok(VariantsReply::Unsupported),
             _ => bail!(UNEXPECTED),
         };

@@ -1,5 +1,6 @@
-//! Settings for the services that follow new images because of labels, under the names of the options of
-//! `wharf image updates`.
+//! Reads and changes the settings of `wharf image updates`. They apply to the services that get automatic
+//! image updates because of their labels, such as those of Watchtower. Requests name each setting like its
+//! command-line option.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ fn change(labels: &mut ImageLabels, name: &str, value: &str) -> Result<(), Inval
     };
     match name {
         "watchtower-labels" => labels.reads_watchtower = parse_switch()?,
-        // Shepherd's FILTER_SERVICES has this prefix.
+        // The value may be copied from FILTER_SERVICES of the update tool Shepherd, where it begins with
+        // `label=`.
         "label" => value.strip_prefix("label=").unwrap_or(value).clone_into(&mut labels.filter),
         "report-only" => labels.policy.report_only = parse_switch()?,
         "interval" | "min-age" | "window" | "time-zone" => {

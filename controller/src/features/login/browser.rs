@@ -56,10 +56,11 @@ fn hash(text: &str) -> String {
     URL_SAFE_NO_PAD.encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// Provider with its addresses.
+/// Provider with the endpoints that OIDC discovery has returned.
 struct Discovered {
     settings: Provider,
     client: ProviderClient,
+    /// Authorization endpoint: the page on which a person logs in.
     page: Url,
     token_url: Url,
 }
@@ -127,6 +128,7 @@ impl BrowserLogins {
         result
     }
 
+    /// Checks the provider's response in `fields`, and exchanges its code for the tokens.
     async fn fetch_tokens(
         &self,
         state: &State,
@@ -172,6 +174,8 @@ impl BrowserLogins {
         Ok(IdentityToken { provider: login.provider.clone(), token: token.to_owned(), access_token })
     }
 
+    /// Returns the endpoints of a provider for people. The lock is held during the request, so that
+    /// concurrent logins share it.
     async fn discover(&self, state: &State, name: &str) -> Result<Arc<Discovered>, Status> {
         let found = find_provider(state, name).filter(|(_, provider)| !provider.is_for_jobs);
         let (version, settings) = found.ok_or_else(|| Status::not_found("there is no such provider"))?;

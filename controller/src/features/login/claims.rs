@@ -22,8 +22,9 @@ const JOB_CLAIMS: [&str; 2] = ["run_id", "pipeline_id"];
 /// Claims that describe the token and not its holder.
 const PROTOCOL_CLAIMS: [&str; 12] =
     ["iss", "aud", "azp", "exp", "iat", "nbf", "auth_time", "nonce", "at_hash", "c_hash", "jti", "sid"];
-/// Longest descriptions of a claim and of all claims, in characters. They are sent in a gRPC header.
+/// Longest description of one claim. Descriptions are limited, because they are sent in a gRPC header.
 const MAX_CLAIM_LENGTH: usize = 600;
+/// Longest description of all claims.
 const MAX_DESCRIPTION_LENGTH: usize = 1800;
 /// Longest part of an account's name that comes from a claim, in characters.
 const MAX_NAME_LENGTH: usize = 200;
@@ -51,7 +52,8 @@ impl Applicant {
         provider: &Provider,
         mut claims: Claims,
     ) -> anyhow::Result<Self> {
-        // gitlab.com issues tokens for people and for jobs, and everybody's jobs choose their audience.
+        // gitlab.com issues tokens both for people and for CI jobs, and anybody's job can choose the audience
+        // of its token. So the audience does not keep foreign jobs out of a provider for people.
         if !provider.is_for_jobs && JOB_CLAIMS.iter().any(|claim| claims.contains_key(*claim)) {
             anyhow::bail!("this is the token of a job, and provider {provider_name} is for people");
         }
@@ -62,8 +64,9 @@ impl Applicant {
             provider.rules.iter().filter(|rule| matches_rule(rule, &claims)).collect();
         let mut subject = json!([provider.issuer, claims.get("sub")]);
         if provider.is_for_jobs {
-            // Jobs with one subject can match different rules, and a renamed repository passes its subjects
-            // on to another repository.
+            // The claim `sub` does not identify a CI job well enough, so two things are added:
+            // * the owner's claims, because another repository can take over the name, and with it the `sub`
+            // * the matching rules, because jobs with the same `sub` can have different roles
             subject = json!([
                 subject,
                 JOB_OWNER_CLAIMS.map(|claim| claims.get(claim)),
@@ -87,41 +90,55 @@ impl Applicant {
         !self.grants.is_empty() || !self.groups.is_empty()
     }
 
-    /// Returns the name of this holder's account, and the account if it exists. If the name belongs to
-    /// another subject, this holder's name gets a suffix. So nobody can take over or end an account by
-    /// choosing its name at the provider. A person whose name has changed keeps the existing account.
+    /// Returns the name of this holder's account, and the account if it exists.
+    ///
+    /// A person who has an account keeps it, even after a change of name at the provider. A new account is
+    /// named `PROVIDER:NAME`, or `PROVIDER:NAME#SUFFIX` if it is for a CI job or if the plain name is taken.
+    /// So nobody can take over or end an account by choosing its name at the provider.
     pub(super) fn find_account<'a>(
         &self,
         state: &'a State,
     ) -> (String, Option<(&'a AccessRecord, &'a Account)>) {
-        let find_own = |name: &str| {
-            let record = state.access_record(AccessKind::Account, name)?;
-            let AccessValue::Account(account) = &record.value else { return None };
-            account
-                .secret
-                .as_ref()
-                .is_some_and(|secret| secret.hash == self.subject)
-                .then_some((&**record, account))
-        };
+        let name = self.choose_account_name(state);
+        if let Some(existing) = self.find_own_account(state, &name) {
+            return (name, Some(existing));
+        }
+        if !self.is_job {
+            // The person may have had another name. Search all accounts whose names begin with this
+            // `PROVIDER:`.
+            let provider = self.name.split(':').next();
+            let mut provider_records = state
+                .access_records(AccessKind::Account)
+                .filter(|record| record.name.split(':').next() == provider);
+            if let Some((record, account)) =
+                provider_records.find_map(|record| self.find_own_account(state, &record.name))
+            {
+                return (record.name.to_string(), Some((record, account)));
+            }
+        }
+        (name, None)
+    }
+
+    /// Returns the account name that follows from the holder's present name, with a suffix if one is needed.
+    fn choose_account_name(&self, state: &State) -> String {
         let with_suffix = format!("{}#{}", self.name, &self.subject[..SUFFIX_LENGTH]);
-        let is_taken =
-            state.access_record(AccessKind::Account, &self.name).is_some() && find_own(&self.name).is_none();
-        let name = if self.is_job || is_taken || find_own(&with_suffix).is_some() {
+        let is_taken_by_other = state.access_record(AccessKind::Account, &self.name).is_some()
+            && self.find_own_account(state, &self.name).is_none();
+        // An account keeps its suffix, even if the plain name has become free.
+        if self.is_job || is_taken_by_other || self.find_own_account(state, &with_suffix).is_some() {
             with_suffix
         } else {
             self.name.clone()
-        };
-        let own = find_own(&name);
-        if own.is_none() && !self.is_job {
-            let provider = self.name.split(':').next();
-            let mut others = state
-                .access_records(AccessKind::Account)
-                .filter(|record| record.name.split(':').next() == provider);
-            if let Some(former) = others.find_map(|record| find_own(&record.name)) {
-                return (former.0.name.to_string(), Some(former));
-            }
         }
-        (name, own)
+    }
+
+    /// Returns the account with this name, if it belongs to this holder. The account of a login stores its
+    /// holder's subject in place of the hash of a secret.
+    fn find_own_account<'a>(&self, state: &'a State, name: &str) -> Option<(&'a AccessRecord, &'a Account)> {
+        let record = state.access_record(AccessKind::Account, name)?;
+        let AccessValue::Account(account) = &record.value else { return None };
+        let is_own = account.secret.as_ref().is_some_and(|secret| secret.hash == self.subject);
+        is_own.then_some((&**record, account))
     }
 }
 
@@ -136,7 +153,8 @@ fn list_rule_claims(provider: &Provider) -> impl Iterator<Item = &str> {
     provider.rules.iter().flat_map(|rule| rule.claims.keys().map(String::as_str))
 }
 
-/// Returns whether a claim is missing that a rule or the name of a person could use.
+/// Returns whether a person's token lacks a claim that a rule or the account's name could use. An `email`
+/// without `email_verified` is regarded as missing, because it would be ignored.
 pub(super) fn lacks_claims(provider: &Provider, claims: &Claims) -> bool {
     let is_missing = |name: &str| {
         find_claim(claims, name).is_none() || (name == "email" && !claims.contains_key("email_verified"))
@@ -153,6 +171,7 @@ pub(super) fn lacks_claims(provider: &Provider, claims: &Claims) -> bool {
 pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     let mut shown: Vec<_> =
         claims.iter().filter(|(name, _)| !PROTOCOL_CLAIMS.contains(&name.as_str())).collect();
+    // `false` sorts first. A rule for the path `realm_access.roles` uses the claim `realm_access`.
     shown.sort_by_key(|(name, _)| {
         !list_rule_claims(provider).any(|used| used == *name || used.split('.').next() == Some(name))
     });
@@ -202,7 +221,9 @@ fn has_value(value: &Value, wanted: &str) -> bool {
     }
 }
 
-/// Returns a name that is safe in terminals and logs, and that cannot look like one with a suffix.
+/// Returns the holder's name from the first preferred claim that has one, or else from `sub`. Characters
+/// other than visible ASCII become `_`, so that the name is safe in terminals and logs. So does `#`, so that
+/// it cannot imitate a name with a suffix.
 fn choose_name(provider: &Provider, claims: &Claims) -> String {
     let preferred = match provider.name_claim.as_str() {
         "" if provider.is_for_jobs => &[][..],

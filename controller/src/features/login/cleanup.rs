@@ -32,10 +32,10 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
         let is_old = account.expires.is_some_and(|end| now.duration_since(end) > RETENTION);
-        let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
+        let has_channel = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
         let has_source =
             || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
-        let is_in_use = || socket_accounts.contains(&*account.id) || has_target() || has_source();
+        let is_in_use = || socket_accounts.contains(&*account.id) || has_channel() || has_source();
         account.kind == AccountKind::Login && is_old && !is_in_use()
     });
     old.map(|record| Command::RemoveAccess { kind: AccessKind::Account, name: record.name.to_string() })

@@ -54,7 +54,8 @@ impl ProviderKeys {
         if known.is_some_and(|(fetched, keys)| fetched.elapsed() < MAX_AGE && keys.verifies(token)) {
             return Ok(());
         }
-        // The status is not `unavailable`, because the gate would repeat the call.
+        // The status is not `unavailable`, because the controller that forwards the call would then repeat
+        // it.
         let keys = cache.fetch_keys().await.map_err(|cause| {
             Status::failed_precondition(format!("the leader cannot get the keys of provider {name}: {cause}"))
         })?;
@@ -64,6 +65,8 @@ impl ProviderKeys {
         Err(Status::unauthenticated(format!("no key of provider {name} has signed the identity token")))
     }
 
+    /// Returns the cache of a provider. It is replaced by an empty one if the provider's issuer or CA has
+    /// changed.
     fn find_cache(&self, name: &str, provider: &Provider) -> Arc<KeyCache> {
         let mut caches = self.0.lock();
         let cache = caches.entry(name.to_owned()).or_default();
@@ -83,6 +86,7 @@ impl KeyCache {
     async fn fetch_keys(&self) -> Result<Arc<KeySet>, ProviderError> {
         let called = Instant::now();
         let mut fetches = self.fetches.lock().await;
+        // While this call waited for the lock, another one may have made a fetch that is new enough.
         if let Some((_, result)) = fetches.last.as_ref().filter(|(started, _)| *started >= called) {
             return result.clone();
         }

@@ -132,8 +132,8 @@ fn advise(state: &State, target_name: &str, command: &str) -> String {
 
 /// Returns the task to use if the client has named the task `id`.
 ///
-/// A task's name stands for the newest task of its slot. That task may have no container yet, because its
-/// predecessor is still stopping. The predecessor is used then.
+/// During a replacement, a task's name stands for the newest task of its slot. That task may have no
+/// container yet, because its predecessor is still stopping. The predecessor is used then.
 fn choose_task_of_slot<'a>(state: &'a State, id: TaskId, target_name: &str) -> Result<&'a Arc<Task>, Status> {
     let named_task = state.task(id).ok_or_else(|| missing_error("task", target_name))?;
     if has_container(named_task) {

@@ -74,7 +74,7 @@ fn print_entries(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<()>
 /// Formats a command as its name and the start of its fields.
 fn describe_command(command: &Command) -> io::Result<String> {
     let json = serde_json::to_string(command)?;
-    // A command is serialized as `{"NAME":{FIELDS}}`.
+    // A command is serialized as `{"NAME":{FIELDS}}`, which is printed as `NAME {FIELDS}`.
     let parts = json.strip_prefix("{\"").and_then(|rest| rest.strip_suffix('}'));
     let description = match parts.and_then(|rest| rest.split_once("\":")) {
         Some((name, fields)) => format!("{name} {fields}"),

@@ -1,4 +1,8 @@
-//! Replaces the contents of a data directory with a staged backup.
+//! Replaces the contents of a data directory with a staged backup, which is a verified copy in that
+//! directory.
+//!
+//! This also writes *contexts* for the restored cluster. A context is a configuration file of the `wharf`
+//! command, with the controllers' addresses and an admin's certificate and key.
 
 use std::path::{Path, PathBuf};
 
@@ -37,13 +41,16 @@ pub(super) fn install(
     let no_cluster = || RestoreError::NoCluster(data_dir.staged_backup().path().to_owned());
     let info = state.cluster().ok_or_else(no_cluster)?;
     let authority = parse_authority(info).map_err(RestoreError::Authority)?;
-    // Before the credentials are replaced: they show to which cluster the existing contexts belong.
+    // This must come before the controller's credentials are replaced, because `write_contexts` learns from
+    // the old credentials which cluster is being replaced.
     write_contexts(settings, data_dir, &authority)?;
 
     let now = clock::now();
     // This controller is the only member, so the cluster can use the highest feature level that it supports.
-    // Raise the level before `recover_with`: from level 4 on, that makes nodes report their existing volumes
-    // before they get tasks. Otherwise a task could start with an empty volume although its data exists.
+    //
+    // The level is raised before `recover_with`. From level 4 on, `recover_with` makes nodes report their
+    // existing volumes before they get tasks. Otherwise a task could start with an empty volume although its
+    // data exists.
     let raise = Command::RaiseLevel { to: settings.max_feature_level };
     // The command is rejected if the cluster already has this level.
     let _ = state.execute(&Envelope { at: now, request: None, command: raise, audit: None });
@@ -54,9 +61,10 @@ pub(super) fn install(
     }
     let recovery_controller =
         RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
+    // This replaces all controllers in the state by this one, which gets a new id.
     let id = state.recover_with(&recovery_controller, now).ok_or_else(no_cluster)?;
-    // The next index: `recover_with` has changed the state, so it is no longer the state of the backup's log
-    // index. The new term: higher than any that a controller of the old cluster can have reached.
+    // The new log starts one index after the backup, because the state has changed since. Its term is higher
+    // than any that a controller of the old cluster can have reached.
     let position =
         LogPosition { index: backup.header.index + 1, term: choose_recovery_term(backup.header.term, now.0) };
     replace_log(store, id.0, position, |to| encode_snapshot(&state, to))?;
@@ -97,15 +105,14 @@ fn write_contexts(settings: &Settings, data_dir: &DataDir, authority: &Authority
         // These modes name no files. The backup comes from `wharf restore`, which works in every mode.
         StartMode::Join { .. } | StartMode::Existing { .. } => vec![default_path.clone()],
     };
-    // Credentials in the cluster that the backup replaces, if there is one.
+    // The controller's old credentials name the cluster that the backup replaces, if there is one.
     let previous_credentials = data_dir.identity().load().ok().flatten();
+    let previous_cluster = previous_credentials.as_ref().map(|previous| previous.identity().cluster.as_str());
     let is_replaceable = |path: &Path| {
-        // A file that is not a readable context is kept.
-        let Ok(existing) = ClientContext::load(path) else { return !path.exists() };
-        let previous_cluster =
-            previous_credentials.as_ref().map(|previous| previous.identity().cluster.as_str());
-        existing.credentials().is_ok_and(|existing| {
-            let cluster = existing.identity().cluster.as_str();
+        // A missing file may be written. An existing file that is not a readable context is kept.
+        let Ok(existing_context) = ClientContext::load(path) else { return !path.exists() };
+        existing_context.credentials().is_ok_and(|credentials| {
+            let cluster = credentials.identity().cluster.as_str();
             cluster == authority.cluster() || Some(cluster) == previous_cluster
         })
     };

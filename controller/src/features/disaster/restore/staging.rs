@@ -56,7 +56,7 @@ impl BackupStager {
     /// Starts to stage a backup of `size` bytes.
     ///
     /// # Errors
-    /// When it is too large, or its file cannot be created.
+    /// When it is too large, the disk has too little free space, or its file cannot be created.
     pub fn create(data_dir: &DataDir, size: u64) -> Result<Self, RestoreError> {
         let path = data_dir.staged_backup().path().with_extension("new");
         if size > MAX_BACKUP_SIZE {
@@ -64,8 +64,9 @@ impl BackupStager {
         }
         let stat = rustix::fs::statvfs(data_dir.path())
             .map_err(|error| disk_error(data_dir.path())(error.into()))?;
-        // Twice the size: for the backup, and for the log created from it.
+
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        // The size is needed twice: for the backup, and for the log created from it.
         let needed = size * 2 + RESERVED_BYTES;
         if free < needed {
             return Err(RestoreError::NoSpace { path: data_dir.path().to_owned(), free, needed });
