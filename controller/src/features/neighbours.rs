@@ -111,7 +111,8 @@ fn create_leader_error() -> Status {
     Status::unavailable("this controller is not the leader")
 }
 
-/// Returns the blob of a request if the node may have it.
+/// Returns the blob of a request if the node may have it. `blob.target` is the digest of its image, and
+/// `blob.digest` that of the blob itself.
 fn check_blob<'a>(state: &State, node: NodeId, blob: Option<&'a ImageBlob>) -> Result<&'a ImageBlob, Status> {
     let blob = blob.filter(|blob| blob.target.len().max(blob.digest.len()) <= MAX_DIGEST_LENGTH);
     let blob = blob.ok_or_else(|| Status::invalid_argument("the request names no blob"))?;
@@ -130,7 +131,7 @@ fn spawn_answer<T: Send + 'static>(
 ) {
     tokio::spawn(async move {
         let result = tokio::select! {
-            // A node's last messages are read even if it has gone.
+            // `work` is polled first, so that a node's last messages are read even if it has disconnected.
             biased;
             result = work => result,
             () = sender.closed() => Ok(()),
@@ -172,6 +173,7 @@ impl NeighbourApi for NeighbourService {
         check_blob(&self.core.published.state(), reader, blob.as_ref())?;
         let source: NodeId =
             node.parse().map_err(|_| Status::invalid_argument("the request names no node"))?;
+        // Only these fields are passed on, so the reader cannot set the others.
         let request = BlobRequest { blob, offset, is_complaint, ..BlobRequest::default() };
         let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
         spawn_answer(self.core.clone(), sender.clone(), relay(sessions, source, request, sender));
@@ -219,7 +221,8 @@ impl NeighbourApi for NeighbourService {
     }
 }
 
-/// Running pull of a node. Dropping it takes the node out of the trees of its layers.
+/// Running pull of a node. While it runs, other nodes can be told to read its layers from this node. Dropping
+/// it ends that.
 struct FollowedPull {
     core: Arc<Core>,
     sessions: Arc<Sessions>,
@@ -260,8 +263,11 @@ impl FollowedPull {
         Ok(())
     }
 
-    /// Chooses the source of a blob. After the code `Unavailable`, the node repeats its question.
+    /// Chooses the source of a blob. An answer without a node means the registry. After an error with the
+    /// code `Unavailable`, the node repeats its question.
     fn answer(&mut self, question: &FindNeighbour) -> Result<FoundNeighbour, Status> {
+        // Each term has its own `Sessions`. If they differ, this pull began in an earlier term, whose offers
+        // are outdated.
         if !Arc::ptr_eq(&find_sessions(&self.core)?, &self.sessions) {
             return Err(create_leader_error());
         }
@@ -276,19 +282,23 @@ impl FollowedPull {
             return Err(Status::unavailable("the offer of this node has not arrived yet"));
         }
         if question.is_layer {
-            let previous = self.layers.insert(blob.digest.clone(), (question.key, blob.digest.clone()));
-            // The node has asked for the same layer as part of another image.
-            if let Some(previous) = previous
-                && previous.0 != question.key
+            // `question.key` identifies the image. If the node has asked for the same layer as part of
+            // another image before, it stops being a source for the layer of that image.
+            let image_key = question.key;
+            let previous_layer = self.layers.insert(blob.digest.clone(), (image_key, blob.digest.clone()));
+            if let Some(previous_layer @ (previous_image_key, _)) = &previous_layer
+                && *previous_image_key != image_key
             {
-                spread.leave_layer(self.node, &previous);
+                spread.leave_layer(self.node, previous_layer);
             }
         }
-        let now = images.started.elapsed();
-        let found = spread.choose_source(&state, self.node, blob, question, now);
+        let term_age = images.started.elapsed();
+        let found = spread.choose_source(&state, self.node, blob, question, term_age);
         drop(spread);
+        // A node without a source and without the registry would fail its pull. Early in a term, the nodes
+        // with the blob may not have connected yet, so the node is told to ask again.
         let awaits_offers =
-            || now < MAX_OFFER_DELAY && now < self.core.timings.node_timeout(state.nodes().count());
+            || term_age < MAX_OFFER_DELAY && term_age < self.core.timings.node_timeout(state.nodes().count());
         if found.node.is_empty() && question.lacks_registry && awaits_offers() {
             return Err(Status::unavailable("the offers of other nodes may not have arrived yet"));
         }

@@ -2,7 +2,7 @@
 //! webhook or a mail server. A heartbeat target gets no messages; its URL is called at intervals.
 //!
 //! Twice a second, the leader's loop asks the crate `wharf-notify` which messages to add to each target's
-//! replicated queue, and starts a delivery task for each target that has work.
+//! replicated queue, and starts a tokio task that delivers them for each target that has work.
 //!
 //! * `api`: the gRPC service
 //! * `delivery`: the task of one target
@@ -52,10 +52,11 @@ struct Deliveries {
     targets: BTreeMap<Arc<str>, Delivery>,
 }
 
-/// Delivery task of a target with these settings. It ends when the queue is empty. `memory` is passed on to
-/// the target's next task.
+/// Delivery task of one target. It ends when the target's queue is empty.
 struct Delivery {
+    /// Settings with which the task was started.
     spec: Arc<TargetSpec>,
+    /// State between the attempts to reach the target. It is passed on to the target's next task.
     memory: Arc<Mutex<DeliveryState>>,
     task: AbortHandle,
 }
@@ -72,16 +73,21 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     }
 }
 
+/// Returns the commands that add new messages to the targets' queues. `reporters` has the in-memory state of
+/// the decisions for each target, by its name.
 fn decide(core: &Core, reporters: &mut BTreeMap<Arc<str>, Reporter>) -> Vec<Command> {
     let state = core.published.state();
     let now = core.proposer.now();
     reporters.retain(|name, _| state.target(name).is_some());
+    // `None` until the leader has published a list of problems. Until then, no problem is known to have
+    // ended.
     let list = core.extension::<PublishedProblems>().subscribe().borrow().clone();
     let problems = list.as_ref().map_or(&[][..], |list| &list.problems[..]);
     let has_ended = |id: &str| list.as_ref().is_some_and(|list| list.has_ended(id));
     let mut commands = Vec::new();
     for target in state.targets() {
         let name = &target.spec.name;
+        // A target gets only messages about what its owner may read.
         let rights = Rights::of_owner(&state, target.spec.owner.as_deref());
         let situation = Situation { state: &state, rights: &rights, problems, has_ended: &has_ended, now };
         if let Some(update) = reporters.entry(name.clone()).or_default().decide(target, situation) {
@@ -98,7 +104,7 @@ impl Deliveries {
     /// Ends the tasks of changed targets, and starts one for each target that has work.
     fn update(&mut self, core: &Arc<Core>) -> Result<(), WriteError> {
         while let Some(ended) = self.tasks.try_join_next() {
-            // An aborted task has no result.
+            // An error of a delivery task ends the whole loop. A task that was aborted has no result.
             ended.unwrap_or(Ok(()))?;
         }
         let state = core.published.state();

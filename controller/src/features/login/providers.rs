@@ -24,14 +24,14 @@ use wharf_cluster::{
 };
 use wharf_identity::{
     generate_account_id,
-    oidc::{IdToken, IdTokenError, KeySet, ProviderClient},
+    oidc::{Claims, IdToken, IdTokenError, KeySet, ProviderClient},
 };
 use wharf_proto::v1::{IdentityToken, PublicProvider};
 
 /// A stored expiry time is kept if a new login would extend it by at most this. A CI job logs in for each
 /// command, and most of these logins then need no write.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(60);
-/// Greatest age of a person's identity token. Clients use it at once, but Entra ID dates it back by 5
+/// Greatest age of a person's identity token. Clients use a token at once, but Entra ID dates it back by 5
 /// minutes. Microsoft does not document that; see <https://github.com/openid/AppAuth-iOS/issues/264>.
 const MAX_TOKEN_AGE: Duration = Duration::from_secs(15 * 60);
 
@@ -74,6 +74,38 @@ pub(super) fn find_provider<'a>(state: &'a State, name: &str) -> Option<(u64, &'
     }
 }
 
+/// Identity token whose signature, issuer, audience and validity were checked.
+struct VerifiedToken {
+    claims: Claims,
+    /// Time at which the provider has issued it (claim `iat`).
+    issued: Timestamp,
+}
+
+/// Parses an identity token, and checks that the provider with this name has issued it for this cluster.
+async fn verify_token(
+    keys: &ProviderKeys,
+    name: &str,
+    provider: &Provider,
+    text: &str,
+) -> Result<VerifiedToken, Status> {
+    let refuse = |error: IdTokenError| Status::unauthenticated(error.to_string());
+    let token: IdToken = text.parse().map_err(refuse)?;
+    // The claims are checked before the signature, so that stray tokens cause no requests for the provider's
+    // keys.
+    token.check_claims(&provider.issuer, &provider.client_id, SystemTime::now()).map_err(refuse)?;
+    let since_epoch = token.read_issue_time(SystemTime::now()).map_err(refuse)?;
+    let issued = Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+    keys.check_signature(name, provider, &token).await?;
+    Ok(VerifiedToken { claims: token.claims, issued })
+}
+
+/// Logs in the holder of an identity token, and returns the id of the holder's account. `attempt` collects
+/// what the audit log and the response need.
+///
+/// * If a rule of the provider admits the holder, the account is created or updated.
+/// * If no rule does, the login is refused, and an existing account is removed.
+/// * If the provider's settings change during the login, the account is removed, and the client has to try
+///   again.
 pub(super) async fn log_in(
     core: &Core,
     keys: &ProviderKeys,
@@ -86,19 +118,13 @@ pub(super) async fn log_in(
     let (version, provider) = find_provider(&state, name)
         .ok_or_else(|| Status::unauthenticated(format!("there is no provider {name:.80?}")))?;
     attempt.method = format!("provider {name}");
-    // Verify the token.
-    let refuse = |error: IdTokenError| Status::unauthenticated(error.to_string());
-    let token: IdToken = proof.token.parse().map_err(refuse)?;
-    // This comes first, so that stray tokens cause no requests to the provider.
-    token.check_claims(&provider.issuer, &provider.client_id, SystemTime::now()).map_err(refuse)?;
-    let issued = token.read_issue_time(SystemTime::now()).map_err(refuse)?;
-    let issued = Timestamp(u64::try_from(issued.as_millis()).unwrap_or(u64::MAX));
-    keys.check_signature(name, provider, &token).await?;
-    // Collect the claims, and apply the provider's rules.
-    let mut claims = token.claims;
+    let VerifiedToken { mut claims, issued } = verify_token(keys, name, provider, &proof.token).await?;
+
+    // Some providers give claims only at their UserInfo endpoint. Add these, and apply the provider's rules.
     let mut user_info_error = None;
     if !proof.access_token.is_empty() && lacks_claims(provider, &claims) {
-        // The identity token alone may be enough. Fewer claims never give more roles.
+        // After a failure, the login continues with the token's own claims. That is safe, because fewer
+        // claims never give more roles.
         let result = add_user_info(provider, &proof.access_token, &mut claims).await;
         user_info_error = result
             .err()
@@ -107,15 +133,17 @@ pub(super) async fn log_in(
     let applicant = Applicant::from_claims(name, provider, claims.clone())
         .map_err(|error| Status::permission_denied(format!("{error:#}")))?;
 
+    // Store the account, or refuse the login. The state is read again, because requests to the provider take
+    // time.
     let state = core.published.state();
-    // Store the account, or refuse the login.
     let (account_name, existing) = applicant.find_account(&state);
     attempt.account = Some(account_name.clone());
     attempt.is_identified = true;
     check_issue_time(&state, provider, &applicant, issued, clock::now())?;
     if !applicant.is_admitted() {
-        // The holder has lost its groups at the provider. Removing the account also invalidates its earlier
-        // certificates. But claims that are missing only because UserInfo is unreachable must not remove it.
+        // An existing account means that the holder has lost its groups at the provider. The account is
+        // removed, which also invalidates its earlier certificates. It is kept if UserInfo could not be read,
+        // because that may be the only reason why claims are missing.
         if existing.is_some() && user_info_error.is_none() {
             remove_account(core, &account_name).await?;
         }
@@ -125,7 +153,9 @@ pub(super) async fn log_in(
             describe_claims(provider, &claims)
         )));
     }
-    attempt.warnings.extend(user_info_error.map(|cause| format!("roles may be missing, because {cause}")));
+    if let Some(cause) = user_info_error {
+        attempt.warnings.push(format!("roles may be missing, because {cause}"));
+    }
     if existing.is_none() && applicant.lacks_name {
         attempt.warnings.push(format!(
             "the account is not named by the claim {}, which is missing or not verified; {}",
@@ -152,7 +182,9 @@ fn check_issue_time(
     issued: Timestamp,
     now: Timestamp,
 ) -> Result<(), Status> {
-    let latest = applicant.find_account(state).1.and_then(|(_, account)| account.secret.as_ref()?.issued);
+    let (_, existing) = applicant.find_account(state);
+    // Issue time of the token of the holder's latest login, if it was recorded.
+    let latest = existing.and_then(|(_, account)| account.secret.as_ref()?.issued);
     let reason = if state.find_login_removal(&applicant.subject).is_some_and(|removed| issued <= removed) {
         "is from before the removal of its account"
     } else if latest.is_some_and(|latest| issued < latest) {
@@ -180,15 +212,22 @@ async fn store_account(
         Some((_, account)) => account.id.clone(),
         None => generate_account_id().map_err(|error| Status::internal(error.to_string()))?.into(),
     };
-    let end = clock::now().plus(provider.lifetime);
+    let new_expiry = clock::now().plus(provider.lifetime);
+    // The stored expiry is kept if the new one is only slightly later, so that the account need not be
+    // written. For short lifetimes, the tolerance is a tenth of the lifetime.
     let tolerance = EXPIRY_TOLERANCE.min(Duration::from_millis(provider.lifetime.0 / 10));
-    let known_end = existing.and_then(|(_, account)| account.expires);
+    let expires = match existing.and_then(|(_, account)| account.expires) {
+        Some(stored) if stored <= new_expiry && new_expiry <= stored.plus(tolerance) => stored,
+        _ => new_expiry,
+    };
     let account = Account {
         id: id.clone(),
         kind: AccountKind::Login,
         grants: applicant.grants.clone(),
         groups: applicant.groups.clone(),
-        expires: known_end.filter(|old_end| *old_end <= end && end <= old_end.plus(tolerance)).or(Some(end)),
+        expires: Some(expires),
+        // A login has no secret. This field identifies the holder instead, and lets `check_issue_time` refuse
+        // older tokens of a person. The time can be stored from feature level 6 on.
         secret: Some(AccountSecret {
             hash: applicant.subject.clone(),
             expires: None,
@@ -204,7 +243,8 @@ async fn store_account(
         Command::StoreAccess { name, value: Box::new(AccessValue::Account(account)), expected_version };
     match core.proposer.propose(None, command).await {
         Ok(_) => Ok(id),
-        // Another login of the same holder was faster. The gate repeats calls with this status.
+        // Another login of the same holder was faster. With this status, the controller's gate repeats the
+        // call.
         Err(WriteError::Rejected(rejection)) => Err(Status::unavailable(rejection.to_string())),
         Err(error) => Err(error.into()),
     }

@@ -71,12 +71,13 @@ pub(super) async fn redeem_code(
     let state = core.read_latest().await?.state;
     attempt.account = state.account(&code.account).map(|(name, _)| name.to_string());
     let request = derive_request_id(&load_authority(&state)?.key_pem(), &code, key_hash);
-    // The response to an earlier attempt with this key was lost.
+    // If an earlier attempt has redeemed the code for the same key, its response was lost. The retry succeeds
+    // too.
     if state.request_outcome(request).is_some_and(Result::is_ok) {
         return Ok(code.account.into());
     }
     let (name, account) = find_account(&state, &code, AccountKind::User, clock::now()).ok_or_else(refuse)?;
-    // Of two simultaneous uses, only one finds this version.
+    // The write needs this version of the record, so of two simultaneous uses of the code only one succeeds.
     let expected_version = state.access_record(AccessKind::Account, name).ok_or_else(refuse)?.version;
     let value = Box::new(AccessValue::Account(Account { secret: None, ..account.clone() }));
     match core
@@ -86,6 +87,8 @@ pub(super) async fn redeem_code(
     {
         Ok(_) => Ok(account.id.clone()),
         Err(WriteError::Rejected(Rejection::Conflict(_) | Rejection::NotFound(_))) => {
+            // The record was changed meanwhile. If it still has the code, the change was not another use of
+            // that code.
             let is_unused =
                 find_account(&core.published.state(), &code, AccountKind::User, clock::now()).is_some();
             Err(if is_unused {
@@ -98,9 +101,10 @@ pub(super) async fn redeem_code(
     }
 }
 
-/// Returns the id of all attempts to redeem a code for one key. Users choose the ids of their own writes, so
-/// they must not be able to calculate this one: a write with it would pass for a redeemed code. It therefore
-/// depends on a key of the controllers.
+/// Returns the request id that all attempts share which redeem a code for one key.
+///
+/// Users choose the ids of their own writes, and a successful write with this id would pass for a redeemed
+/// code. So users must not be able to calculate it: it is an HMAC with a key that only the controllers have.
 fn derive_request_id(controllers_key: &str, code: &AccessToken, key_hash: &[u8]) -> RequestId {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, controllers_key.as_bytes()));
     for part in [b"redeem", code.account.as_bytes(), code.hash_secret().as_bytes(), key_hash] {

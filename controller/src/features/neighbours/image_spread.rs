@@ -70,9 +70,13 @@ pub struct ImageSpread {
     next_cleanup: Duration,
 }
 
+/// Images that one node offers, and how other nodes get them.
 struct Offer {
+    /// Number of the agent's session that has sent the offer.
     session: u64,
+    /// Port at which the node serves blobs, or 0.
     port: u16,
+    /// Key for signing *tickets*, with which a reader proves to this node that the leader has sent it there.
     ticket_key: Bytes,
     keys: BTreeSet<u64>,
 }
@@ -91,20 +95,24 @@ struct Tree {
     readers: HashMap<NodeId, u32>,
     /// Nodes from which a download has failed. They are chosen last.
     suspects: BTreeSet<NodeId>,
+    /// Number of times that a node was sent to the registry for this layer.
     registry_reads: u32,
     last_question: Duration,
 }
 
+/// From where a member of a tree gets the layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// The layer comes from the registry, or through the leader.
     Root,
     ReadsFrom(NodeId),
+    /// The member has the whole layer.
     Complete,
 }
 
 impl Tree {
-    /// Sets or removes a member. Returns the node from which it has read so far.
+    /// Sets the stage of a member, or removes the member if `stage` is `None`. Returns the node from which it
+    /// has read so far, if any.
     fn set_stage(&mut self, node: NodeId, stage: Option<Stage>) -> Option<NodeId> {
         let previous = match stage {
             Some(stage) => self.members.insert(find_place(node), stage),
@@ -114,15 +122,18 @@ impl Tree {
             *self.readers.entry(source).or_default() += 1;
         }
         let Some(Stage::ReadsFrom(source)) = previous else { return None };
+        // The previous source has one reader less.
         match self.readers.get_mut(&source) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.readers.remove(&source)),
+            _ => {
+                self.readers.remove(&source);
+            }
         }
         Some(source)
     }
 
-    /// Returns a node, the one from which it reads, and so on. No node gets a source that reads from it, so
-    /// this ends.
+    /// Returns `node`, the node from which it reads, and so on up to the root. `rank_source` prevents cycles,
+    /// so this ends.
     fn list_upstream(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         std::iter::successors(Some(node), move |node| match self.members.get(&find_place(*node)) {
             Some(Stage::ReadsFrom(source)) => Some(*source),
@@ -143,7 +154,9 @@ struct Candidate {
 struct Rank {
     is_in_other_site: bool,
     is_suspect: bool,
+    /// True if it has `READERS_PER_NODE` readers or more.
     is_busy: bool,
+    /// Number of nodes that the layer passes up to and including this source.
     depth: usize,
     readers: u32,
 }
@@ -164,7 +177,8 @@ impl ImageSpread {
             self.holders.entry(*key).or_default().insert(find_place(session.node));
         }
         let port = u16::try_from(offer.port).unwrap_or_default();
-        // A copy, because the original would keep the whole buffer of its connection.
+        // The bytes are copied, because a slice of the message would keep the whole buffer of its connection
+        // in memory.
         let ticket_key = Bytes::copy_from_slice(&offer.ticket_key);
         self.offers.insert(session.node, Offer { session: session.number, port, ticket_key, keys });
     }
@@ -187,7 +201,8 @@ impl ImageSpread {
         }
     }
 
-    /// Returns whether a node has sent its offer. Until then, nobody can be sent to it.
+    /// Returns whether a node has sent its offer. Until then, it cannot be a source, because its port and
+    /// ticket key are unknown.
     #[must_use]
     pub fn has_offer(&self, node: NodeId) -> bool {
         self.offers.contains_key(&node)
@@ -213,12 +228,20 @@ impl ImageSpread {
         let has_capacity = self.trees.len() <= MAX_TREES;
         let Some(tree) = self.trees.get_mut(layer) else { return };
         tree.set_stage(node, None);
+        // A tree without members is kept only to remember its number of registry reads, and only while there
+        // are few trees.
         if tree.members.is_empty() && (tree.registry_reads == 0 || !has_capacity) {
             self.trees.remove(layer);
         }
     }
 
-    /// Answers the question of a node about a blob. The caller has checked that the node may have it.
+    /// Tells `node` from where to get a blob. The caller has checked that the node may have it. In the order
+    /// of preference, the answer is:
+    ///
+    /// 1. another node with its address, for a direct download
+    /// 2. if `node` cannot reach the registry, another node without an address, for a download through the
+    ///    leader
+    /// 3. no node, which leaves only the registry
     pub fn choose_source(
         &mut self,
         state: &State,
@@ -229,44 +252,40 @@ impl ImageSpread {
     ) -> FoundNeighbour {
         self.remove_old_trees(now);
         let layer = (question.key, blob.digest.clone());
-        // Manifests and configurations come only from nodes with the whole image, and need no tree.
-        let known = if question.is_layer { self.trees.remove(&layer) } else { None };
-        let mut tree = known.unwrap_or_default();
+        // A layer's tree is taken out of the map here, and put back at the end. Manifests and configurations
+        // come only from nodes with the whole image, so they get an empty tree that is discarded.
+        let stored_tree = if question.is_layer { self.trees.remove(&layer) } else { None };
+        let mut tree = stored_tree.unwrap_or_default();
         tree.last_question = now;
+        // A node asks again if a download fails. It then leaves its previous source, which becomes a suspect
+        // if it has failed.
         let failed = parse_nodes(&question.failed);
-        let previous = tree.set_stage(node, None);
-        tree.suspects.extend(previous.filter(|source| failed.contains(source)));
+        if let Some(previous_source) = tree.set_stage(node, None)
+            && failed.contains(&previous_source)
+        {
+            tree.suspects.insert(previous_source);
+        }
 
-        // The first manifest proves that the repository has this image, so it must come from a trusted node.
-        // All other blobs are verified by the digests in it.
-        let is_vouching = !question.is_layer && blob.digest == blob.target;
-        let is_allowed =
-            |source: NodeId| !is_vouching || state.node(source).is_some_and(|found| state.is_trusted(found));
-        let candidates = self.list_candidates(&tree, node, question.key, is_allowed);
-        let prefers_registry =
-            !question.lacks_registry && tree.registry_reads < REGISTRY_READS_BEFORE_OTHER_SITES;
-        // An isolated node reaches no other node directly.
-        let reachable = if question.is_isolated { &[][..] } else { &candidates[..] };
-        let direct = reachable.iter().filter_map(|candidate| {
-            let (rank, address) = self.rank_source(state, &tree, node, candidate.node, &failed)?;
-            (!(rank.is_in_other_site && prefers_registry)).then_some((rank, *candidate, address))
-        });
-        let failed_relayed = parse_nodes(&question.failed_relayed);
-        let can_relay = |candidate: &&Candidate| {
-            question.lacks_registry && candidate.is_complete && !failed_relayed.contains(&candidate.node)
+        // The top manifest (`blob.target`) proves that the repository has this image, so it must come from a
+        // trusted node. All other blobs are verified by the digests in it.
+        let is_top_manifest = !question.is_layer && blob.digest == blob.target;
+        let is_allowed = |source: NodeId| {
+            !is_top_manifest || state.node(source).is_some_and(|source| state.is_trusted(source))
         };
-        // In the order of preference: another node, a relay through the leader, the registry. Among equal
-        // ranks the first candidate is chosen, which differs from node to node.
-        let (stage, found) = if let Some((_, source, address)) = direct.min_by_key(|(rank, ..)| *rank) {
+        let candidates = self.list_candidates(&tree, node, question.key, is_allowed);
+        let direct = self.choose_direct_source(state, &tree, node, question, &candidates, &failed);
+        let (stage, found) = if let Some((source, address)) = direct {
             let found = self.describe_source(state, node, blob, source);
             (Some(Stage::ReadsFrom(source.node)), FoundNeighbour { address: address.to_string(), ..found })
-        } else if let Some(source) = candidates.iter().find(can_relay) {
-            (Some(Stage::Root), self.describe_source(state, node, blob, *source))
-        } else if question.lacks_registry {
-            (None, FoundNeighbour::default())
-        } else {
+        } else if !question.lacks_registry {
             tree.registry_reads += 1;
             (Some(Stage::Root), FoundNeighbour::default())
+        } else if let Some(source) = choose_relayed_source(question, &candidates) {
+            (Some(Stage::Root), self.describe_source(state, node, blob, source))
+        } else {
+            // The node gets the blob from nowhere, so it does not become a member from which others could
+            // read.
+            (None, FoundNeighbour::default())
         };
         if question.is_layer {
             tree.set_stage(node, stage);
@@ -275,8 +294,37 @@ impl ImageSpread {
         found
     }
 
-    /// Returns some of the nodes that have a blob or are getting it: the nodes that follow `node` in the
-    /// order of places.
+    /// Returns the best candidate from which `reader` can download directly, with its address.
+    fn choose_direct_source(
+        &self,
+        state: &State,
+        tree: &Tree,
+        reader: NodeId,
+        question: &FindNeighbour,
+        candidates: &[Candidate],
+        failed: &[NodeId],
+    ) -> Option<(Candidate, SocketAddr)> {
+        // An isolated node does not connect to other nodes.
+        if question.is_isolated {
+            return None;
+        }
+        let prefers_registry =
+            !question.lacks_registry && tree.registry_reads < REGISTRY_READS_BEFORE_OTHER_SITES;
+        let usable = candidates.iter().filter_map(|candidate| {
+            let (rank, address) = self.rank_source(state, tree, reader, candidate.node, failed)?;
+            if rank.is_in_other_site && prefers_registry {
+                return None;
+            }
+            Some((rank, *candidate, address))
+        });
+        // Among equal ranks, the first candidate is chosen. The order of candidates differs from reader to
+        // reader.
+        let (_, source, address) = usable.min_by_key(|(rank, ..)| *rank)?;
+        Some((source, address))
+    }
+
+    /// Returns a sample of the nodes that have the whole image `key` and pass `is_allowed`, and of the
+    /// members of `tree`. Each sample consists of the nodes that follow `node` on the hash ring.
     fn list_candidates(
         &self,
         tree: &Tree,
@@ -287,11 +335,11 @@ impl ImageSpread {
         let start = find_place(node);
         let holders =
             self.holders.get(&key).into_iter().flat_map(|all| all.range(start..).chain(all.range(..start)));
-        let holders = holders.filter(|(_, node)| is_allowed(*node));
-        let holders = holders.map(|(_, node)| Candidate { node: *node, is_complete: true });
+        let holders = holders.filter(|(_, holder)| is_allowed(*holder));
+        let holders = holders.map(|(_, holder)| Candidate { node: *holder, is_complete: true });
         let members = tree.members.range(start..).chain(tree.members.range(..start));
         let members = members
-            .map(|((_, node), stage)| Candidate { node: *node, is_complete: *stage == Stage::Complete });
+            .map(|((_, member), stage)| Candidate { node: *member, is_complete: *stage == Stage::Complete });
         let sample = holders.take(SAMPLE_SIZE).chain(members.take(SAMPLE_SIZE));
         sample.filter(|candidate| candidate.node != node && self.has_offer(candidate.node)).collect()
     }
@@ -305,19 +353,33 @@ impl ImageSpread {
         source: NodeId,
         failed: &[NodeId],
     ) -> Option<(Rank, SocketAddr)> {
-        let port = Some(self.offers.get(&source)?.port).filter(|port| *port != 0)?;
-        let from = state.node(reader)?;
-        let to = state.node(source)?;
-        let address: IpAddr = to.description.address.parse().ok()?;
-        // Relays carry only the packets of containers.
-        let way = Some(Relays::default().choose_path(from, to)).filter(|way| way.has_fixed_endpoint())?;
-        // Rejects a source that reads, even indirectly, from `reader` (a cycle) or from a failed node.
-        let depth = tree
-            .list_upstream(source)
-            .try_fold(0, |depth, node| (node != reader && !failed.contains(&node)).then_some(depth + 1))?;
+        let port = self.offers.get(&source)?.port;
+        if port == 0 {
+            return None;
+        }
+        let reader_node = state.node(reader)?;
+        let source_node = state.node(source)?;
+        let address: IpAddr = source_node.description.address.parse().ok()?;
+        // The source must be reachable at its own address. The nodes that relay the overlay network around
+        // NAT do not help here, because they carry only the packets of containers. So the path is computed
+        // without any relays.
+        let path = Relays::default().choose_path(reader_node, source_node);
+        if !path.has_fixed_endpoint() {
+            return None;
+        }
+        let mut depth = 0;
+        for upstream in tree.list_upstream(source) {
+            // The source is unusable if it gets the layer from `reader` (a cycle), or if it is or reads from
+            // a failed node.
+            if upstream == reader || failed.contains(&upstream) {
+                return None;
+            }
+            depth += 1;
+        }
         let readers = tree.readers.get(&source).copied().unwrap_or_default();
         let rank = Rank {
-            is_in_other_site: way != PeerPath::Plain,
+            // Only nodes of the same site have a plain path.
+            is_in_other_site: path != PeerPath::Plain,
             is_suspect: tree.suspects.contains(&source),
             is_busy: readers >= READERS_PER_NODE,
             depth,
@@ -351,6 +413,13 @@ impl ImageSpread {
             self.next_cleanup = now + TREE_LIFETIME / 10;
         }
     }
+}
+
+/// Returns a candidate whose blob the leader can relay: it has the whole blob, and no relay from it has
+/// failed.
+fn choose_relayed_source(question: &FindNeighbour, candidates: &[Candidate]) -> Option<Candidate> {
+    let failed = parse_nodes(&question.failed_relayed);
+    candidates.iter().find(|candidate| candidate.is_complete && !failed.contains(&candidate.node)).copied()
 }
 
 fn parse_nodes(ids: &[String]) -> Vec<NodeId> {

@@ -38,8 +38,9 @@ use wharf_tls::parse_authorities;
 
 /// Longest duration of a test. Clients wait for 20 seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Limits of the interval of calls, and longest silence.
+/// Allowed intervals of a heartbeat.
 const INTERVALS: std::ops::RangeInclusive<Millis> = Millis::from_secs(5)..=Millis::from_days(1);
+/// Longest duration of a silence.
 const MAX_SILENCE: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_PATTERNS: usize = 64;
 const MAX_CA_BYTES: usize = 64 << 10;
@@ -87,6 +88,7 @@ fn check_target_name(name: &str) -> Result<(), Status> {
     Ok(check_name("name", name)?)
 }
 
+/// Validates the settings of a new target, except for its URL. Returns its parsed stack patterns.
 fn check_settings(request: &AddTargetRequest) -> Result<Vec<StackPattern>, Status> {
     check_target_name(&request.name)?;
     let has_filter = !request.stacks.is_empty() || request.critical_only || request.deployments;
@@ -109,15 +111,22 @@ fn check_settings(request: &AddTargetRequest) -> Result<Vec<StackPattern>, Statu
     Err(Status::invalid_argument(fault))
 }
 
-/// Returns the settings to store, and the server of the URL.
-fn create_spec(
-    call: &Call,
-    state: &State,
-    request: &AddTargetRequest,
-) -> Result<(TargetSpec, (String, u16)), Status> {
+/// Validated request for a new target.
+struct NewTarget {
+    /// Settings to store. The URL in them is encrypted.
+    spec: TargetSpec,
+    /// Host of the URL.
+    host: String,
+    port: u16,
+}
+
+/// Validates a request, checks that the caller may make a controller connect to its server, and encrypts its
+/// URL.
+fn prepare_target(call: &Call, state: &State, request: &AddTargetRequest) -> Result<NewTarget, Status> {
     let stacks = check_settings(request)?;
     let endpoint = parse_url(&request.url, Millis(request.interval))
         .map_err(|error| Status::invalid_argument(format!("url: {error:#}")))?;
+    // Any controller can become the leader, so all of them must know this kind of URL.
     let needed = endpoint.find_level();
     if state.level() < needed {
         return Err(WriteError::Level { needed, cluster: state.level() }.into());
@@ -132,6 +141,8 @@ fn create_spec(
         url: url.map_err(|error| Status::internal(format!("cannot encrypt the URL: {error}")))?.into(),
         ca_pem: request.ca_pem.clone(),
         owner: find_owner(call),
+        // An admin's target has no owner, so the admin's name is recorded here. The field exists from feature
+        // level 7 on.
         added_by: if call.rights().is_admin() && state.level() >= Level::SEVENTH {
             call.actor.name.to_string()
         } else {
@@ -142,19 +153,22 @@ fn create_spec(
         reports_deployments: request.deployments,
         interval: Millis(request.interval),
     };
-    Ok((spec, (host.to_owned(), port)))
+    Ok(NewTarget { spec, host: host.to_owned(), port })
 }
 
+/// Stores a target. It first gets a test message, unless the request skips the test or is a retry.
 async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResponse, Status> {
     let state = call.published.state();
-    let (spec, (host, port)) = create_spec(call, &state, request)?;
+    let NewTarget { spec, host, port } = prepare_target(call, &state, request)?;
     let spec = Arc::new(spec);
     let command =
         Command::Notify { change: NotifyChange::Store { spec: spec.clone(), replace: request.replace } };
     let is_repeated = state.request_outcome(parse_request_id(&request.request_id)?).is_some();
-    // If the command is refused anyway, nobody should get a test message.
+    // Nobody should get a test message if the command will be refused. So it is authorized and simulated
+    // (`derive_events`) first. `write` below reports the refusal.
     let is_acceptable = call.check(&state, &command).is_ok() && derive_events(&state, &command).is_ok();
     if !request.skip_test && !is_repeated && is_acceptable {
+        // Check the connection before the test, so that a refusal is not reported as a failed test.
         admit(&state, call.rights(), None, &host, port).await?;
         drop(state);
         send_test(call, &spec, "; the target was not stored. To store it anyway, use --no-test").await?;
@@ -162,7 +176,7 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
     write(call, &request.request_id, command).await
 }
 
-/// Sends a test message, or makes one call. `advice` ends the error.
+/// Sends a test message, or calls the URL of a heartbeat once. `advice` is appended to the error.
 async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), Status> {
     call.record_decision(audit::describe("target.test", &*spec.name), Ok(())).await?;
     let message = write_test(&spec.name, &call.actor.name, call.proposer.now());
@@ -211,6 +225,8 @@ fn convert_sent(message: &SentMessage) -> v1::SentMessage {
     }
 }
 
+/// Validates a request for a silence. `problem` is empty, a kind of problem, or an id of the form
+/// `KIND:NAME`. A `duration` of 0 ends an existing silence.
 fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, Status> {
     let SetSilenceRequest { problem, stack, node, duration, request_id: _ } = request;
     let (kind, name) = problem.split_once(':').unwrap_or((problem.as_str(), ""));
@@ -233,11 +249,15 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
     if !stack.is_empty() {
         check_name("stack", stack)?;
     }
-    let node = match call.published.state().find_node(node) {
-        Some(found) if !node.is_empty() => found.name.clone(),
-        // The silence of a node that has left can still be ended.
-        _ if node.is_empty() || (*duration == 0 && node.len() <= MAX_ID_BYTES) => node.clone(),
-        _ => return Err(missing_error("node", format!("{node:.80}"))),
+    let node = if node.is_empty() {
+        String::new()
+    } else if let Some(found) = call.published.state().find_node(node) {
+        found.name.clone()
+    } else if *duration == 0 && node.len() <= MAX_ID_BYTES {
+        // The silence of a node that has left the cluster can still be ended.
+        node.clone()
+    } else {
+        return Err(missing_error("node", format!("{node:.80}")));
     };
     let until = if *duration == 0 { Default::default() } else { call.proposer.now().plus_millis(*duration) };
     Ok(Silence {
@@ -251,7 +271,8 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
 
 fn may_see_silence(rights: &Rights, silence: &Silence) -> bool {
     match silence.stack.as_str() {
-        // An id can name an object of any stack.
+        // Without a stack, an id (`KIND:NAME`) can name an object of any stack, so only admins see it. A bare
+        // kind reveals nothing.
         "" => rights.is_admin() || !silence.problem.contains(':'),
         stack => rights.allows(Action::Read, stack),
     }
@@ -282,7 +303,8 @@ impl NotifyApi for NotifyService {
             .ok_or_else(|| missing_error("target", &name))?;
         send_test(&call, &target.spec, "").await?;
         if !target.failure.is_empty() {
-            // This ends the problem, and the delay of the waiting messages.
+            // Record a success without a message (number 0). This clears the target's failure, and ends the
+            // backoff of its waiting messages.
             let change = NotifyChange::Attempt { name, result: Ok(0) };
             call.proposer.propose_all(vec![Command::Notify { change }]).await?;
         }

@@ -1,4 +1,4 @@
-//! Delivery task of one notification channel (*target*).
+//! The tokio task that delivers to one notification channel (*target*).
 //!
 //! It sends the target's queued messages in order, and retries with backoff. A message is removed from the
 //! replicated queue only after the target has accepted it, so it arrives at least once. A target with a
@@ -45,7 +45,7 @@ pub(super) fn name_secret(target: &str) -> String {
     format!("notify/{target}")
 }
 
-/// Reads the URL of a target with this interval.
+/// Parses the URL of a target. A non-zero `interval` makes it the URL of a heartbeat.
 pub(super) fn parse_url(url: &str, interval: Millis) -> anyhow::Result<Endpoint> {
     if interval.is_zero() { Endpoint::parse(url) } else { Endpoint::parse_call(url) }
 }
@@ -58,10 +58,11 @@ pub(super) async fn run(
 ) -> Result<(), WriteError> {
     let mut delays = RetryDelays::default();
     let interval = spec.interval.to_duration();
+    let is_heartbeat = !interval.is_zero();
     let mut memory = memory.lock().await;
     loop {
         let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };
-        let message = if interval.is_zero() {
+        let message = if !is_heartbeat {
             let Some(oldest) = target.waiting.front() else { return Ok(()) };
             let mut message = Message::clone(oldest);
             add_dropped_note(&mut message, target.dropped);
@@ -76,7 +77,9 @@ pub(super) async fn run(
         };
         let started = Instant::now();
         let mut result = send(&core, &spec, &message, &mut memory).await;
-        if interval.is_zero() && result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Content) {
+        // If the server refuses the content, a short note replaces the message, which would otherwise block
+        // the queue.
+        if !is_heartbeat && result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Content) {
             result = send(&core, &spec, &write_replacement(&message), &mut memory).await;
         }
         record(&core, &target, message.number, &result).await?;
@@ -86,14 +89,15 @@ pub(super) async fn run(
                 sleep(interval.saturating_sub(started.elapsed()).max(PAUSE)).await;
             }
             Err(failure) => {
-                // Either the delay ends, or a test shows that the target works again.
+                // Wait for the backoff delay, or until a user's test shows that the target works again.
                 let _ = timeout(delays.choose(&failure, interval), wait_for_repair(&core, &spec.name)).await;
             }
         }
     }
 }
 
-/// Stores the result of an attempt to send the message with this number, unless the state has it already.
+/// Stores the result of an attempt to send the message with this number. A success removes the message from
+/// the queue.
 async fn record(
     core: &Core,
     target: &NotifyTarget,
@@ -105,15 +109,16 @@ async fn record(
         Ok(Delivered::Partly(reason)) | Err(Failure { reason, .. }) => reason.as_str(),
     };
     let name = target.spec.name.to_string();
-    let is_new = reason != target.failure;
-    if is_new && !reason.is_empty() {
+    let has_failure_changed = reason != target.failure;
+    if has_failure_changed && !reason.is_empty() {
         tracing::warn!(name, reason, "cannot reach a target of messages");
     }
     // A repeated failure, and a heartbeat (number 0) with the same result, need no write.
-    if !is_new && (result.is_err() || number == 0) {
+    if !has_failure_changed && (result.is_err() || number == 0) {
         return Ok(());
     }
     let change = match result {
+        // Below feature level 7, a partial delivery is recorded as a success.
         Ok(Delivered::Partly(_)) if core.published.state().level() >= Level::SEVENTH => {
             NotifyChange::PartialDelivery { name, number, reason: reason.to_owned() }
         }
@@ -155,6 +160,7 @@ pub(super) async fn send(
         Transport::Matrix(matrix) => matrix.deliver(&client, memory, &message, &cluster, clock::now()).await,
         Transport::Smtp(mail) => {
             let (host, port) = endpoint.find_server();
+            // Check that the target's owner may make a controller connect to this server.
             let destination =
                 admit(&core.published.state(), &rights, None, host, port).await.map_err(Failure::new)?;
             let ca_pem = spec.ca_pem.clone();
@@ -222,6 +228,8 @@ fn configure_tls(ca_pem: &str) -> Result<ClientConfig, HttpError> {
     Ok(configure_anonymous_client(roots)?)
 }
 
+/// Connects to a mail server. If the check of the destination has `pinned` addresses, only these are used,
+/// because a second lookup of the name could return others.
 async fn connect(Destination { host, port, pinned }: &Destination) -> Result<TcpStream, Failure> {
     let connecting = async {
         if pinned.is_empty() {
