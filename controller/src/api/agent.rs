@@ -83,7 +83,6 @@ impl AgentApi for AgentService {
         let node = find_node_id(&request)?;
         // An outdated state could lack an account that has just logged in, whose command would then be
         // returned.
-
         let state = self.core.read_latest().await?.state;
         let mut commands = request.into_inner().commands;
         commands.retain(|command| {

@@ -96,9 +96,8 @@ impl CertificateApi for CertificateService {
             )));
         }
         if !force
-            && caller_identity.is_some_and(|caller_identity| {
-                to_holder_role(caller_identity.role) == role && caller_identity.id == id
-            })
+            && caller_identity
+                .is_some_and(|identity| to_holder_role(identity.role) == role && identity.id == id)
         {
             return Err(Status::failed_precondition(format!(
                 "{role} {id} is your own identity; with --force, you then need the file admin.json of a controller (wharf context add)"

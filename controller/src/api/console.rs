@@ -88,7 +88,6 @@ impl Console {
             Visitor { name: actor.name.to_string(), rights: actor.rights, has_session, transport, authority };
         // If the browser disconnects, this future is dropped, which aborts the tokio task on the console's
         // thread.
-
         AbortOnDropHandle::new(self.find_thread().await?.spawn(wharf_console::answer(visitor, request)))
             .await
             .map_err(|error| describe_failure(&error))

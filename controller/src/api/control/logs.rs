@@ -186,28 +186,28 @@ impl Reader {
         }
         loop {
             tokio::select! {
-                            change = changes.next() => {
-                                if change.is_none() {
-                                    return;
-                                }
-                                let state = self.core.published.state();
-                                for task in target.tasks_with_logs(&state) {
-                                    if known_tasks.insert(task) {
-                                        start(self.open_log(task, whole_log_request.clone()), &mut streams);
-                                    }
-                                }
-                                // Forget removed tasks, so that the set does not grow without limit.
-            known_tasks.retain(|task| state.task(*task).is_some());
-                                if streams.is_empty() && target.has_ended(&state) {
-                                    return;
-                                }
-                            }
-                            Some(_) = streams.join_next() => {
-                                if streams.is_empty() && target.has_ended(&self.core.published.state()) {
-                                    return;
-                                }
-                            }
+                change = changes.next() => {
+                    if change.is_none() {
+                        return;
+                    }
+                    let state = self.core.published.state();
+                    for task in target.tasks_with_logs(&state) {
+                        if known_tasks.insert(task) {
+                            start(self.open_log(task, whole_log_request.clone()), &mut streams);
                         }
+                    }
+                    // Forget removed tasks, so that the set does not grow without limit.
+                    known_tasks.retain(|task| state.task(*task).is_some());
+                    if streams.is_empty() && target.has_ended(&state) {
+                        return;
+                    }
+                }
+                Some(_) = streams.join_next() => {
+                    if streams.is_empty() && target.has_ended(&self.core.published.state()) {
+                        return;
+                    }
+                }
+            }
         }
     }
 

@@ -124,15 +124,15 @@ impl Watcher {
         loop {
             let mut affected = Affected::default();
             tokio::select! {
-                            change = changes.next() => match change {
-                                Some(change) => self.selection.add_affected(&change, &self.core.published.state(), &mut affected),
-                                None => return Err(Status::unavailable("this controller has stopped")),
-                            },
-                            // The roles and log indexes of controllers come from Raft, and change without any
-                            // event.
-            Ok(()) = raft_status.changed(), if includes_controllers => affected.everything = true,
-                            () = self.client.closed() => return Ok(()),
-                        }
+                change = changes.next() => match change {
+                    Some(change) => self.selection.add_affected(&change, &self.core.published.state(), &mut affected),
+                    None => return Err(Status::unavailable("this controller has stopped")),
+                },
+                // The roles and log indexes of controllers come from Raft, and change without any
+                // event.
+                Ok(()) = raft_status.changed(), if includes_controllers => affected.everything = true,
+                () = self.client.closed() => return Ok(()),
+            }
             self.selection.check_caller(&self.core.published.state())?;
             if affected == Affected::default() {
                 continue;
