@@ -57,13 +57,16 @@ impl Feature for Hooks {
     }
 }
 
-/// List of problems while this controller leads.
+/// State that the leader's loop shares with the API. The lists are empty unless this controller leads.
 #[derive(Default)]
 pub(crate) struct PublishedProblems {
+    /// Current problems, as of the last round.
     list: watch::Sender<Option<Arc<ProblemList>>>,
+    /// Problems that have ended during this term.
     past: Mutex<wharf_problems::PastProblems>,
-    /// Readers that wait for the end of the next round.
+    /// API requests that wait for the end of the next round.
     readers: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Wakes the loop when a request is added to `readers`.
     reader_arrived: Notify,
     pub(crate) removed_nodes: removed_nodes::RemovedNodes,
 }

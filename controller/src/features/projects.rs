@@ -9,6 +9,8 @@
 //! * `versions`: compares files with their previous version
 //! * `limits`: limits the files that nodes keep in memory
 //! * `directories`: turns writable relative paths into volumes
+//! * `node_paths`: finds the mounts that remain paths of a node; `source_contents`: finds the files for a
+//!   volume
 //! * `existing_data`, `uploads`: plan and receive the one-time upload of the data in such a path
 //! * `in_place`: uses a directory that is already on a node, instead of uploading it
 //! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
@@ -19,6 +21,8 @@ mod existing_data;
 mod in_place;
 mod limits;
 mod mount_kinds;
+mod node_paths;
+mod source_contents;
 mod staging;
 mod uploads;
 mod versions;
@@ -36,7 +40,7 @@ use crate::{
     core::Core,
     leader::Feature,
 };
-use wharf_cluster::{access::Action, command::Command, level::Level, model::Task};
+use wharf_cluster::{access::Action, command::Command, ids::NodeId, level::Level, state::State};
 use wharf_proto::{
     convert::check_name,
     project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS, digest_chunk},
@@ -87,6 +91,8 @@ impl ProjectApi for ProjectService {
         Ok(Response::new(LocateDirectoryResponse { node: node.unwrap_or_default() }))
     }
 
+    /// Encrypts and stores chunks that the cluster lacks. They have no effect until a stack is applied with
+    /// them.
     async fn upload_project(
         &self,
         request: Request<UploadProjectRequest>,
@@ -101,20 +107,21 @@ impl ProjectApi for ProjectService {
         check_batch(chunks.len(), chunks.iter().map(bytes::Bytes::len).sum())?;
         let state = call.published.state();
         let contents = Contents::new(call.vault.key_for_new_data(&state)?, &state, &stack);
-        let mut new = BTreeMap::new();
+        let mut missing = BTreeMap::new();
         for chunk in &chunks {
             let id = contents.name_chunk(&digest_chunk(chunk));
             if state.project_content(&stack, &id).is_none() {
                 let content = contents.seal(&id, chunk, Vec::new())?;
-                new.insert(id, content);
+                missing.insert(id, content);
             }
         }
-        if !new.is_empty() {
-            store(&call, Command::StoreProjectContents { stack: stack.clone(), contents: new }).await?;
+        if !missing.is_empty() {
+            store(&call, Command::StoreProjectContents { stack: stack.clone(), contents: missing }).await?;
         }
         Ok(Response::new(UploadProjectResponse {}))
     }
 
+    /// Returns the project of a stack as it was last applied, with the contents of all its files.
     async fn read_project(
         &self,
         request: Request<ReadProjectRequest>,
@@ -123,6 +130,7 @@ impl ProjectApi for ProjectService {
         let stack = request.into_inner().stack;
         check_name("stack", &stack)?;
         let state = call.read_latest().await?.state;
+        // Below this feature level, no project is stored. The answer is empty, so it needs no audit entry.
         if state.level() < Level::SIXTH {
             call.rights().check(Action::Deploy, &stack).map_err(refuse)?;
             return Ok(Response::new(ReadProjectResponse::default()));
@@ -144,6 +152,8 @@ impl ProjectApi for ProjectService {
         Ok(Response::new(ReadProjectResponse { project: Some(project) }))
     }
 
+    /// Answers an agent that fetches files for one of its tasks. A request without `chunks` asks for the
+    /// listing of a version. A request with digests in `chunks` asks for these chunks of the version.
     async fn read_task_files(
         &self,
         request: Request<ReadTaskFilesRequest>,
@@ -151,28 +161,22 @@ impl ProjectApi for ProjectService {
         let node = find_node_id(&request)?;
         let ReadTaskFilesRequest { task, version, chunks } = request.into_inner();
         let state = self.0.published.state();
-        let is_on_node = |task: &&Arc<Task>| {
-            task.node == Some(node) || task.moving.as_ref().is_some_and(|moving| moving.to == node)
-        };
-        let find_stack = || {
-            let task = state.task(task.parse().ok()?).filter(is_on_node)?;
-            state.template_of(task)?.container.project_versions().find(|used| *used == version)?;
-            Some(state.service(task.service)?.name.stack.clone())
-        };
-        // This controller's state may be older than the assignment, so the agent asks again.
-        let stack = find_stack()
+        // This controller's state may be older than the agent's assignment. The agent asks again after this
+        // error.
+        let stack = find_stack_of_files(&state, node, &task, &version)
             .ok_or_else(|| Status::failed_precondition("this node has no task with these files"))?;
         let contents = Contents::new(self.0.vault.key_for_stored_data(&state)?, &state, &stack);
         if chunks.is_empty() {
             let listing = Some(contents.read_listing(&version)?);
             return Ok(Response::new(ReadTaskFilesResponse { listing, chunks: Vec::new() }));
         }
-        let parts = &contents.find(&version)?.parts;
+        // The agent may only read the chunks of this version, not others of the stack.
+        let allowed_ids = &contents.find(&version)?.parts;
         let mut found = Vec::new();
         let mut bytes = 0;
         for digest in &chunks {
             let id = contents.name_chunk(digest);
-            if parts.binary_search(&id).is_err() {
+            if allowed_ids.binary_search(&id).is_err() {
                 return Err(Status::invalid_argument("chunks: one is not part of these files"));
             }
             let chunk = contents.read(&id)?;
@@ -182,6 +186,17 @@ impl ProjectApi for ProjectService {
         }
         Ok(Response::new(ReadTaskFilesResponse { listing: None, chunks: found }))
     }
+}
+
+/// Returns the stack of a task, if `node` may read a version of files for it: the task must be on that node
+/// or be moving to it, and it must mount the version.
+fn find_stack_of_files(state: &State, node: NodeId, task_id: &str, version: &str) -> Option<Arc<str>> {
+    let task = state.task(task_id.parse().ok()?)?;
+    let is_on_node = task.node == Some(node) || task.moving.as_ref().is_some_and(|moving| moving.to == node);
+    if !is_on_node || !state.template_of(task)?.container.project_versions().any(|used| used == version) {
+        return None;
+    }
+    Some(state.service(task.service)?.name.stack.clone())
 }
 
 fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {

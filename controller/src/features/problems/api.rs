@@ -1,5 +1,5 @@
-//! Serves the list of problems. Each controller gets it from the leader, and applies the rights of its own
-//! caller.
+//! Serves the list of problems. Only the leader keeps the list. The controller that receives a request
+//! fetches the unfiltered list from the leader, and then removes the problems that its caller may not see.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,8 @@ use wharf_proto::v1::{
     problem_api_server::{ProblemApi, ProblemApiServer},
 };
 
-/// Longest wait for a round that includes the latest changes. After it, a reader gets the previous list.
+/// Longest wait for the next round (one update of the list by `rounds::run`), which includes the latest
+/// changes. After this time, the request is answered with the previous list.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +48,8 @@ impl ProblemApi for ProblemService {
     ) -> Result<Response<Problems>, Status> {
         let call = Call::from_request(&self.0, &request)?;
         call.rights().check_anywhere(Action::Read).map_err(refuse)?;
-        // A former leader must not answer with its last list.
+        // A former leader must not answer with its last list, so confirm with Raft that this controller is up
+        // to date.
         self.0.read_latest().await?;
         let stack = request.get_ref().stack.clone();
         let all = collect_problems(&self.0, request.into_inner()).await?;
@@ -58,12 +60,13 @@ impl ProblemApi for ProblemService {
     }
 }
 
-/// Returns the leader's problems that a request selects.
+/// Returns the leader's problems for the stack of the request, or for all stacks. It checks no permissions.
 pub(crate) async fn collect_problems(core: &Core, request: ListProblemsRequest) -> Result<Problems, Status> {
     let leader = core.leadership.borrow().leader.ok_or_else(describe_election)?;
     if leader == core.id.0 {
         return read_own_problems(core, &request).await;
     }
+    // `MetricsApi` is the service that controllers call on each other. Its handler calls `read_own_problems`.
     let mut client =
         MetricsApiClient::new(core.peers.channel(leader)?).max_decoding_message_size(MAX_LIST_BYTES);
     match timeout(LEADER_TIMEOUT, client.collect_problems(request)).await {
@@ -76,7 +79,8 @@ pub(crate) async fn collect_problems(core: &Core, request: ListProblemsRequest) 
     }
 }
 
-/// Returns this controller's list, with the changes that it has applied so far.
+/// Returns the list that this controller keeps as the leader. It selects with `Rights::ADMIN`, because the
+/// controller that has received the request applies the caller's permissions.
 pub(crate) async fn read_own_problems(
     core: &Core,
     request: &ListProblemsRequest,
@@ -87,7 +91,7 @@ pub(crate) async fn read_own_problems(
             select_problems(&core.extension::<PublishedProblems>().past.lock().list(), &Rights::ADMIN, stack);
         return Ok(Problems { problems, ..Problems::default() });
     }
-    // The last list is better than none.
+    // A timeout is ignored, because the previous list is better than none.
     let _ = timeout(ROUND_TIMEOUT, core.extension::<PublishedProblems>().request_round()).await;
     let list = core.extension::<PublishedProblems>().list.borrow().clone().ok_or_else(describe_election)?;
     let state = core.published.state();

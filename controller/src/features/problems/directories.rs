@@ -1,5 +1,9 @@
-//! Finds problems of mounted paths that should be on one node, but exist on several (they are *split*), so
-//! that containers on different nodes see different data.
+//! Finds the problems of mounted paths:
+//!
+//! * A path is *split* if it should be on one node, but exists on several. Containers on different nodes then
+//!   see different data.
+//! * A path has a *conflict* if the project's new version of a file was not written, because a container has
+//!   changed that file.
 
 use std::time::Duration;
 
@@ -12,11 +16,14 @@ use wharf_cluster::{
 };
 use wharf_problems::{describe_split_path, find_conflict_problem, find_split_problem};
 
-/// Time between two examinations of such a problem. A change of another object can end it.
+/// Time between two examinations of such a problem. It is polled, because a change of another object can end
+/// it.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the volumes that bind a task to a node, each with the name of that node. Volumes that cannot be
-/// moved come first.
+/// Returns the volumes that bind a task to a node, as pairs of volume name and node name.
+///
+/// Users are advised to move all volumes to the node of the first one. So the volumes that cannot be moved
+/// come first. These are the ones that are not stored in a directory of the agent (`!is_directory()`).
 pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a str, &'a str)> {
     let names = state.volumes_of(task);
     let mut volumes = Vec::from_iter(names.iter().filter_map(|name| state.volume(name)));
@@ -32,15 +39,18 @@ pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a s
 }
 
 impl Examination {
-    /// Adds the problems of a volume that is a path of a project.
+    /// Adds the split and conflict problems of a volume, if it holds a relative path of a Compose project,
+    /// such as `./data`.
     pub(super) fn with_directory(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
         if volume.removing {
             return self;
         }
+        // Only the volumes of such paths have a binding, which tells when they are assigned to a node.
         let Some(binding) = volume.find_binding() else { return self };
-        let nodes = volume.nodes.len() + state.nodes_with_copies(volume).count();
-        // During a move, both nodes have the data for a moment.
-        let is_split = nodes > 1 && binding != Binding::PerNode && volume.moving.is_none();
+        let nodes_with_data = volume.nodes.len() + state.nodes_with_copies(volume).count();
+        // Data on several nodes is expected in two cases: `PerNode` volumes have it by design, and during a
+        // move both nodes have it.
+        let is_split = nodes_with_data > 1 && binding != Binding::PerNode && volume.moving.is_none();
         if state.find_declaring_stack(volume).is_some()
             && (is_split || !state.list_conflicts(volume).is_empty())
         {
@@ -54,7 +64,8 @@ impl Examination {
         self
     }
 
-    /// Adds the problem of a service whose absolute path is on another node for another service.
+    /// Adds a problem if the service mounts an absolute path to which another service of its stack writes on
+    /// a different node.
     pub(super) fn with_shared_paths(mut self, state: &State, service: &Service, now: Timestamp) -> Self {
         if let Some(split) = state.find_split_path(service) {
             self.problems.push(describe_split_path(&split, &state.node_name(split.node)));

@@ -36,11 +36,12 @@ use wharf_proto::v1::{self, Problem};
 /// Amount of work after which a round ends, counted in examined tasks. With this limit, the problem of a lost
 /// node does not wait for the examination of a million tasks.
 const ROUND_BUDGET: usize = 50_000;
-/// Cost of a part without its tasks, in that unit.
+/// Fixed cost of examining one part, counted in tasks like `ROUND_BUDGET`.
 const PART_COST: usize = 20;
 /// Time between two examinations of the certificates, which expire.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
-/// Shortest time over which the growth of a disk counts. A build or a restore can write for minutes.
+/// Shortest observation from which the growth of a disk is extrapolated. A build or a restore can write for
+/// minutes, and would cause a false alarm with a shorter one.
 const MIN_TREND_SECONDS: u64 = 1800;
 
 /// Input of one round.
@@ -49,8 +50,9 @@ pub struct Facts {
     pub state: Arc<State>,
     pub routing: Arc<Routing>,
     pub controllers: Vec<v1::Controller>,
+    /// The controllers' clocks, and the time without a leader before this term.
     pub timing: Timing,
-    /// `None` in most rounds.
+    /// `None` in most rounds, because they are read only every few seconds.
     pub measurements: Option<Measurements>,
     /// True once agents and controllers have had the time to connect to this leader.
     pub has_connections: bool,
@@ -62,7 +64,7 @@ pub struct Facts {
 /// Reports of the agents that are not replicated.
 #[derive(Default)]
 pub struct Measurements {
-    /// Use of the nodes, and results of the routes.
+    /// Recent resource usage of the nodes, and recent results of the requests to the proxy's routes.
     pub recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
     /// Problems that background tasks have found: of registries, of removed nodes, and by the simulated loss
@@ -97,6 +99,7 @@ impl From<Vec<Problem>> for Examination {
 #[derive(Default)]
 pub struct Examiner {
     pub(super) queue: Queue,
+    /// Latest problems of each part, from which the list is compiled.
     tracker: ProblemTracker<Part>,
     routes: RouteIndex,
     /// Number of examinations that remain until every part has been examined once.
@@ -121,36 +124,12 @@ impl Examiner {
     /// Runs one round. Returns the list, unless it is certainly the same as before.
     pub fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
         self.fill_queue(facts);
-        let mut of_controllers = find_controller_problems(&facts.controllers);
-        of_controllers.extend(find_timing_problems(facts.timing, facts.now));
-        let repository = facts.state.cluster_repository();
-        of_controllers.extend(
-            repository
-                .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now)),
-        );
-        self.tracker.record(Part::Controllers, of_controllers);
+        self.tracker.record(Part::Controllers, examine_controllers(facts));
         if let Some(measurements) = &facts.measurements {
             let problems = self.examine_measurements(facts, measurements);
             self.tracker.record(Part::Measurements, problems);
         }
-        let mut cost = 0;
-        while cost < ROUND_BUDGET
-            && let Some(part) = self.queue.take_next()
-        {
-            let Examination { problems, deadline, tasks } =
-                self.examine_part(facts, &part).unwrap_or_default();
-            if let Part::Service(id) = part {
-                self.routes.list_routes_of(id).for_each(|name| self.queue.add(Part::Route(name.clone())));
-            }
-            cost += PART_COST + tasks;
-            // Nodes jump the queue, so examining a node is no progress of the first pass.
-            if !matches!(part, Part::Node(_)) {
-                self.unexamined = self.unexamined.saturating_sub(1);
-            }
-            self.queue.set_timer(&part, deadline);
-            self.tracker.record(part, problems);
-        }
-        self.unexamined = self.unexamined.min(self.queue.len());
+        self.examine_queued_parts(facts);
         let completeness = Completeness {
             is_complete: facts.has_connections && self.unexamined == 0,
             has_measurements: facts.has_measurements,
@@ -165,52 +144,97 @@ impl Examiner {
         Some(list)
     }
 
-    /// Queues the parts whose timers have expired, and the parts that changes of routes or nodes affect.
+    /// Examines parts from the queue, until the queue is empty or the round's budget is used up.
+    fn examine_queued_parts(&mut self, facts: &Facts) {
+        let mut cost = 0;
+        while cost < ROUND_BUDGET
+            && let Some(part) = self.queue.take_next()
+        {
+            // An object that is gone has an empty result, which clears its problems and its timer.
+            let Examination { problems, deadline, tasks } =
+                self.examine_part(facts, &part).unwrap_or_default();
+            // The problems of a route depend on the tasks of its services.
+            if let Part::Service(id) = part {
+                for name in self.routes.list_routes_of(id) {
+                    self.queue.add(Part::Route(name.clone()));
+                }
+            }
+            cost += PART_COST + tasks;
+            // Nodes are added at the front of the queue, so examining a node does not show that the pass over
+            // all parts has advanced.
+            if !matches!(part, Part::Node(_)) {
+                self.unexamined = self.unexamined.saturating_sub(1);
+            }
+            self.queue.set_timer(&part, deadline);
+            self.tracker.record(part, problems);
+        }
+        // The loop has not counted the nodes. No more parts can be unexamined than are queued.
+        self.unexamined = self.unexamined.min(self.queue.len());
+    }
+
+    /// Queues the parts whose timers have expired, and the parts that changes of routes or nodes affect. It
+    /// queues all parts at the start of the term, and after events were missed.
     fn fill_queue(&mut self, Facts { state, routing, now, .. }: &Facts) {
         let queue = &mut self.queue;
         queue.add_due(*now);
         let needs_all = std::mem::take(&mut queue.needs_all);
         let has_new_routes = self.routes.update(state, routing);
         if has_new_routes {
-            self.routes.list_names().for_each(|name| queue.add(Part::Route(name.clone())));
+            add_all_routes(queue, &self.routes);
             queue.add(Part::Certificates);
         }
         let has_node_changed = std::mem::take(&mut queue.has_node_changed);
-        if (needs_all || has_new_routes || has_node_changed) && self.routes.update_proxies(state) {
-            self.routes.list_names().for_each(|name| queue.add(Part::Route(name.clone())));
+        if has_node_changed || has_new_routes || needs_all {
+            // The loss of the last proxy, or its return, affects all routes.
+            let have_proxies_changed = self.routes.update_proxies(state);
+            if have_proxies_changed {
+                add_all_routes(queue, &self.routes);
+            }
         }
+        // A global service has a task on each node, so a change of any node can affect it.
         if has_node_changed {
-            let global = state.services().filter(|service| service.spec.mode.is_global());
-            global.for_each(|service| queue.add(Part::Service(service.id)));
+            for service in state.services().filter(|service| service.spec.mode.is_global()) {
+                queue.add(Part::Service(service.id));
+            }
         }
-        // Parts with problems are examined again: their objects may be gone, or the cause may be different
-        // now.
-        if needs_all || has_new_routes || has_node_changed {
-            let is_examined = |part: &&Part| match part {
-                Part::Controllers | Part::Measurements => false,
-                Part::Route(_) => true,
-                _ => needs_all || has_node_changed,
-            };
-            self.tracker.list_parts().filter(is_examined).for_each(|part| queue.add(part.clone()));
+        // Parts that have problems are examined again: their objects may be gone, or the cause may be
+        // different now.
+        if has_node_changed || has_new_routes || needs_all {
+            for part in self.tracker.list_parts() {
+                let may_be_affected = match part {
+                    // `examine` handles these two without the queue.
+                    Part::Controllers | Part::Measurements => false,
+                    Part::Route(_) => true,
+                    _ => needs_all || has_node_changed,
+                };
+                if may_be_affected {
+                    queue.add(part.clone());
+                }
+            }
         }
         if needs_all {
-            let all = (state.nodes().map(|node| Part::Node(node.id)))
+            let objects = (state.nodes().map(|node| Part::Node(node.id)))
                 .chain(state.services().map(|service| Part::Service(service.id)))
                 .chain(state.volumes().map(|volume| Part::Volume(volume.name.clone())))
                 .chain(state.sources().map(|source| Part::Source(source.name.clone())))
                 .chain(state.targets().map(|target| Part::Target(target.spec.name.clone())));
-            all.chain([Part::Certificates]).for_each(|part| queue.add(part));
+            for part in objects {
+                queue.add(part);
+            }
+            queue.add(Part::Certificates);
             self.unexamined = queue.len();
         }
     }
 
-    /// Returns `None` for an object that is gone.
+    /// Finds the problems of one part. Returns `None` if its object is gone.
     fn examine_part(&self, facts: &Facts, part: &Part) -> Option<Examination> {
         let Facts { state, routing, now, .. } = facts;
         Some(match part {
-            // Each round examines them without the queue.
+            // `examine` handles these two without the queue.
             Part::Controllers | Part::Measurements => return None,
             Part::Certificates => {
+                // The cluster's time (`now`) can be ahead of the controllers' clocks. A certificate must not
+                // appear expired because of that.
                 let real_time = facts.timing.clocks.map_or(*now, |clocks| clocks.min(*now));
                 let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
                 let of_records = (list_managed_hosts(state, routing).into_iter())
@@ -243,6 +267,8 @@ impl Examiner {
         })
     }
 
+    /// Finds the problems that the agents' measurements show: full disks, wrong clocks, failed proxies and
+    /// failing routes. Adds the problems that the background tasks have found.
     fn examine_measurements(&self, facts: &Facts, measurements: &Measurements) -> Vec<Problem> {
         let state = &facts.state;
         let recent = &measurements.recent;
@@ -261,6 +287,7 @@ impl Examiner {
             .iter()
             .filter_map(|(id, offset)| find_clock_problem(&state.node(*id)?.name, *offset));
         let of_proxies = measurements.proxy_failures.iter().filter_map(|(id, reason)| {
+            // A failure is ignored if the node's proxy has no port to listen on.
             let node = state.node(*id).filter(|node| !facts.routing.list_ports(state, node).is_empty())?;
             Some(describe_proxy_failure(&node.name, reason))
         });
@@ -278,6 +305,22 @@ impl Examiner {
     }
 }
 
+fn add_all_routes(queue: &mut Queue, routes: &RouteIndex) {
+    for name in routes.list_names() {
+        queue.add(Part::Route(name.clone()));
+    }
+}
+
+/// Finds the problems of the controllers, of their clocks, and of the backups of the replicated state.
+fn examine_controllers(facts: &Facts) -> Vec<Problem> {
+    let mut problems = find_controller_problems(&facts.controllers);
+    problems.extend(find_timing_problems(facts.timing, facts.now));
+    if let Some(repository) = facts.state.cluster_repository() {
+        problems.extend(wharf_problems::find_state_backup_problem(repository, facts.now));
+    }
+    problems
+}
+
 /// Finds failed and overdue backups of a volume.
 fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination {
     if state.active_backup_policy(volume).is_none() {
@@ -286,11 +329,13 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     let overdue = find_overdue_time(volume);
     let view = crate::access::views::convert_backups(state, volume);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
-    if let Some((problem, absence)) =
-        problem.as_mut().zip(find_absent_node(state, volume.nodes.keys().copied()))
-    {
+    // If the volume's node is down or drained, name that node as the cause.
+    let absence = find_absent_node(state, volume.nodes.keys().copied());
+    if let (Some(problem), Some(absence)) = (&mut problem, absence) {
         absence.explain(problem);
     }
+    // Examine the volume again when its backup becomes overdue, or when the age in the problem's text is
+    // outdated.
     let age_deadline = problem.is_some().then(|| now.plus(AGE_INTERVAL));
     let deadlines = [overdue.filter(|time| *time > now), age_deadline];
     Examination {

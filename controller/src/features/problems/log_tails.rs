@@ -14,10 +14,11 @@ use wharf_cluster::{
 use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
 use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
 
-/// Number of problems, from the worst on, that can get lines.
+/// Only this many problems get log lines. The list begins with the worst problems.
 const MAX_PROBLEMS: usize = 100;
-/// Largest number of lines, and of the characters of each.
+/// Largest number of lines for one problem.
 const MAX_LINES: usize = 5;
+/// Longer lines are cut.
 const MAX_LINE_CHARS: usize = 200;
 /// Shortest time between two reads for one problem. Once the lines of its current task have arrived, they are
 /// not read again.
@@ -26,9 +27,10 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 /// Ids of a problem and of the task whose log is read for it.
 type ReadKey = (String, TaskId);
 
-/// Ends of logs, by the ids of their problems.
+/// Cache of the last log lines for each problem.
 #[derive(Default)]
 pub(super) struct LogTails {
+    /// By the id of the problem.
     tails: BTreeMap<String, Tail>,
     reads: JoinSet<(ReadKey, Vec<String>)>,
 }
@@ -41,13 +43,21 @@ struct Tail {
 }
 
 impl LogTails {
-    /// Takes the lines that have arrived, and requests the missing ones. Returns whether any have arrived.
+    /// Stores the lines that have arrived, and requests the missing ones. Returns whether any lines have
+    /// arrived.
     pub(super) fn update(
         &mut self,
         list: &ProblemList,
         state: &Arc<State>,
         sessions: &Arc<Sessions>,
     ) -> bool {
+        let has_new_lines = self.store_finished_reads();
+        self.start_reads(list, state, sessions);
+        has_new_lines
+    }
+
+    /// Returns whether any lines have arrived.
+    fn store_finished_reads(&mut self) -> bool {
         let mut has_changed = false;
         while let Some(result) = self.reads.try_join_next() {
             // An empty result is ignored and retried later, because the node may not be connected yet.
@@ -60,6 +70,12 @@ impl LogTails {
                 has_changed = true;
             }
         }
+        has_changed
+    }
+
+    /// Starts a read for each problem that lacks the lines of its task. Drops the lines of problems that have
+    /// ended.
+    fn start_reads(&mut self, list: &ProblemList, state: &Arc<State>, sessions: &Arc<Sessions>) {
         let mut previous_tails = std::mem::take(&mut self.tails);
         let now = Instant::now();
         for problem in list.problems.iter().take(MAX_PROBLEMS) {
@@ -77,16 +93,16 @@ impl LogTails {
             }
             self.tails.insert(problem.id.clone(), tail);
         }
-        has_changed
     }
 
-    /// Returns a list with the known lines.
+    /// Returns a copy of the list in which the cached lines are appended to the details of their problems.
     pub(super) fn add_lines(&self, list: &ProblemList) -> ProblemList {
         let worst = &list.problems[..list.problems.len().min(MAX_PROBLEMS)];
         let mut list = list.clone();
         for problem in list.problems.iter_mut().take(MAX_PROBLEMS) {
-            // If a failed commit or image has caused a rollback, only the cause is notified. So its problem
-            // also shows the log of the rollback's problem.
+            // If a bad commit or image has caused a rollback, there are two problems: the cause and the
+            // rollback. Notifications are only sent for the cause. So the cause shows the rollback's lines,
+            // unless it has lines of its own.
             let rollbacks = worst.iter().filter(|other| {
                 other.cause == problem.id
                     && other.stack == problem.stack
@@ -100,8 +116,8 @@ impl LogTails {
     }
 }
 
-/// Returns the task whose log explains a problem, and its node. The log of a task that still runs would be
-/// outdated at once.
+/// Returns the task whose log explains a problem, and its node. Returns `None` for a task that still runs,
+/// because its cached lines would be outdated at once.
 fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
     let id = find_logged_task(problem)?.parse().ok()?;
     if let Some(task) = state.task(id) {

@@ -37,13 +37,16 @@ pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
     loop {
         sleep(INTERVAL).await;
         let view = core.published.view();
-        if examined_index.replace(view.index) == Some(view.index) {
+        // The results depend only on the state, so they stay valid while its log index is the same.
+        if examined_index == Some(view.index) {
             continue;
         }
+        examined_index = Some(view.index);
         let mut nodes = BTreeSet::new();
         if view.state.balance_settings().checks_node_loss {
             nodes.extend(view.state.nodes().map(|node| node.id));
         }
+        // Do not keep old versions of the state in memory during the pauses.
         drop(view);
         risks.lock().retain(|node, _| nodes.contains(node));
         for node in nodes {
@@ -52,22 +55,28 @@ pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
             let copy = state.clone();
             let problem = run_decision(&state, move || examine(&copy, node)).await.flatten();
             drop(state);
-            match problem {
-                Some(problem) => drop(risks.lock().insert(node, problem)),
-                None => drop(risks.lock().remove(&node)),
+            if let Some(problem) = problem {
+                risks.lock().insert(node, problem);
+            } else {
+                risks.lock().remove(&node);
             }
             sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
     }
 }
 
+/// Simulates the loss of a node. Returns a problem if that would strand any replicas.
 fn examine(state: &State, id: NodeId) -> Option<Problem> {
-    let is_checked = state.balance_settings().checks_node_loss;
-    let node = state.node(id).filter(|node| is_checked && node.status.state == NodeState::Ready)?;
+    let node = state.node(id)?;
+    // An admin may have disabled the check during this pass.
+    if !state.balance_settings().checks_node_loss || node.status.state != NodeState::Ready {
+        return None;
+    }
     let loss = plan_node_loss(state, &BTreeSet::from([id])).ok()?;
     let stranded = loss.tasks.iter().filter(|lost| matches!(lost.fate, Fate::Stranded(_)));
     let services = stranded.filter_map(|lost| state.service(state.task(lost.task)?.service));
-    // Jobs and runs are ignored. They are short-lived, and would make the problem flap.
+    // Jobs and one-off containers (`is_run`) are ignored. They are short-lived, and would make the problem
+    // flap.
     let tasks =
         services.filter(|service| matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run());
     // Services that are scaled to zero while idle also need a node when they wake up.

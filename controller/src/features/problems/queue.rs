@@ -28,14 +28,17 @@ pub(super) enum Part {
     /// The routes with one name: `STACK/NAME`.
     Route(String),
     Volume(Arc<str>),
+    /// A Git repository that a stack follows.
     Source(Arc<str>),
+    /// A notification channel.
     Target(Arc<str>),
 }
 
 /// Parts to examine now or later.
 #[derive(Debug)]
 pub(super) struct Queue {
-    /// True if events were missed, or none were seen yet.
+    /// True if all parts have to be examined, because events were missed or the term has just begun.
+    /// `Examiner::fill_queue` acts on this flag and the next one, and clears them.
     pub(super) needs_all: bool,
     /// True if a node has changed, so that global services and the causes of problems may be different.
     pub(super) has_node_changed: bool,
@@ -44,8 +47,9 @@ pub(super) struct Queue {
     order: VecDeque<Part>,
     /// The parts in `order`, to avoid duplicates.
     waiting: BTreeSet<Part>,
-    /// Times of later examinations, and the same by time.
-    later: BTreeMap<Part, Timestamp>,
+    /// Time of the next examination of each part that has a timer.
+    due_times: BTreeMap<Part, Timestamp>,
+    /// The same timers, sorted by time.
     timers: BTreeSet<(Timestamp, Part)>,
 }
 
@@ -56,7 +60,7 @@ impl Default for Queue {
             has_node_changed: false,
             order: VecDeque::new(),
             waiting: BTreeSet::new(),
-            later: BTreeMap::new(),
+            due_times: BTreeMap::new(),
             timers: BTreeSet::new(),
         }
     }
@@ -67,7 +71,11 @@ impl Queue {
     pub(super) fn observe(&mut self, state: &State, change: &Change) {
         match change {
             Change::Resync => self.needs_all = true,
-            Change::Batch(batch) => batch.events.iter().for_each(|event| self.add_event(state, event)),
+            Change::Batch(batch) => {
+                for event in &batch.events {
+                    self.add_event(state, event);
+                }
+            }
         }
     }
 
@@ -112,12 +120,16 @@ impl Queue {
             Event::VolumeConflictsChanged { name, .. } | Event::VolumeDeletionRequested { name, .. } => {
                 self.add(Part::Volume(name.clone()));
             }
+            // A node reports the volumes of which it has data. For a directory of a project (a relative mount
+            // such as `./data`), this can show that the data is on several nodes.
             Event::VolumesReported { held: Some(held), .. } => {
-                let is_directory = |name: &&Arc<str>| {
-                    state.volume(name).is_some_and(|volume| volume.spec.directory.is_some())
-                };
-                held.iter().filter(is_directory).for_each(|name| self.add(Part::Volume(name.clone())));
+                for name in held.iter() {
+                    if state.volume(name).is_some_and(|volume| volume.spec.directory.is_some()) {
+                        self.add(Part::Volume(name.clone()));
+                    }
+                }
             }
+            // A bind-mounted directory has been assigned to a node.
             Event::DirectoryAssigned { key, .. } => {
                 // The service that writes to the directory.
                 if let Some(service) = state.service_named(&key.service) {
@@ -132,10 +144,12 @@ impl Queue {
             }
             // The backups of a volume end when its stack no longer declares it.
             Event::StackUpdated { stack, volumes } => {
-                self.add_volumes_of(state, stack);
-                volumes.keys().for_each(|name| self.add(Part::Volume(name.as_str().into())));
+                self.add_volumes_with_backups(state, stack);
+                for name in volumes.keys() {
+                    self.add(Part::Volume(name.as_str().into()));
+                }
             }
-            Event::StackRemoved { stack } => self.add_volumes_of(state, stack),
+            Event::StackRemoved { stack } => self.add_volumes_with_backups(state, stack),
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {
                 self.add(Part::Certificates);
             }
@@ -156,26 +170,33 @@ impl Queue {
     /// Adds a service and the services that wait for it.
     fn add_service(&mut self, state: &State, id: ServiceId) {
         self.add(Part::Service(id));
-        let dependents = state.service(id).into_iter().flat_map(|service| state.dependents_of(&service.name));
-        dependents.for_each(|dependent| self.add(Part::Service(dependent.id)));
+        let Some(service) = state.service(id) else { return };
+        for dependent in state.dependents_of(&service.name) {
+            self.add(Part::Service(dependent.id));
+        }
     }
 
+    /// Adds a node, the services that have tasks on it, and the nodes that it cannot reach.
     fn add_node(&mut self, state: &State, id: NodeId) {
         self.has_node_changed = true;
         self.add(Part::Node(id));
-        let services = state.find_load(id).into_iter().flat_map(NodeLoad::services);
-        services.for_each(|service| self.add(Part::Service(service)));
+        for service in state.find_load(id).into_iter().flat_map(NodeLoad::services) {
+            self.add(Part::Service(service));
+        }
         // A broken network path is reported for only one of its two nodes, and this change can move it to the
         // other.
-        let others = state.node(id).into_iter().flat_map(|node| &node.description.unreached_nodes);
-        others.for_each(|other| self.add(Part::Node(*other)));
+        let Some(node) = state.node(id) else { return };
+        for other in &node.description.unreached_nodes {
+            self.add(Part::Node(*other));
+        }
     }
 
-    fn add_volumes_of(&mut self, state: &State, stack: &str) {
-        let own = state
-            .volumes()
-            .filter(|volume| volume.spec.backup.is_some() && volume.stack.as_deref() == Some(stack));
-        own.for_each(|volume| self.add(Part::Volume(volume.name.clone())));
+    fn add_volumes_with_backups(&mut self, state: &State, stack: &str) {
+        for volume in state.volumes() {
+            if volume.spec.backup.is_some() && volume.stack.as_deref() == Some(stack) {
+                self.add(Part::Volume(volume.name.clone()));
+            }
+        }
     }
 
     /// Adds a part, unless it waits already. Nodes come first, because they cause the problems of others.
@@ -190,11 +211,11 @@ impl Queue {
 
     /// Replaces the time of a part's next examination.
     pub(super) fn set_timer(&mut self, part: &Part, time: Option<Timestamp>) {
-        if let Some(previous) = self.later.remove(part) {
+        if let Some(previous) = self.due_times.remove(part) {
             self.timers.remove(&(previous, part.clone()));
         }
         if let Some(time) = time {
-            self.later.insert(part.clone(), time);
+            self.due_times.insert(part.clone(), time);
             self.timers.insert((time, part.clone()));
         }
     }
@@ -208,7 +229,9 @@ impl Queue {
     }
 
     pub(super) fn take_next(&mut self) -> Option<Part> {
-        self.order.pop_front().inspect(|part| _ = self.waiting.remove(part))
+        let part = self.order.pop_front()?;
+        self.waiting.remove(&part);
+        Some(part)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -1,5 +1,6 @@
-//! Checks whether the cluster's own image registries respond and have a standby. A check can take seconds, so
-//! it runs as a background task, and the loop in `rounds` only reads its latest results.
+//! Checks whether the cluster's own image registries respond, and whether they have a standby (a second copy
+//! for failover). A check can take seconds, so it runs as a background task, and the loop in `rounds` only
+//! reads its latest results.
 
 use std::{sync::Arc, time::Duration};
 

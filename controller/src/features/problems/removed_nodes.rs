@@ -1,4 +1,4 @@
-//! Remembers the removed nodes whose agents still try to connect.
+//! Remembers the removed nodes whose agents still try to connect, so that the list of problems can show them.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +12,9 @@ use wharf_cluster::{ids::NodeId, model::RemovedNode};
 use wharf_problems::describe_removed_node;
 use wharf_proto::v1::Problem;
 
-/// Time for which an attempt counts. Such an agent tries at least every 15 seconds.
-const MEMORY: Duration = Duration::from_secs(25);
+/// Time for which a connection attempt is listed. Such an agent tries at least every 15 seconds, so its
+/// problem does not disappear between two attempts.
+const RETENTION: Duration = Duration::from_secs(25);
 
 /// Latest attempt of each removed node.
 #[derive(Default)]
@@ -26,7 +27,7 @@ impl RemovedNodes {
 
     pub(super) fn list_problems(&self) -> Vec<Problem> {
         let mut attempts = self.0.lock();
-        attempts.retain(|_, (_, time)| time.elapsed() < MEMORY);
+        attempts.retain(|_, (_, time)| time.elapsed() < RETENTION);
         attempts.values().map(|(node, _)| describe_removed_node(node)).collect()
     }
 }

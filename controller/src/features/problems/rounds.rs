@@ -29,14 +29,15 @@ use crate::{
 };
 use wharf_problems::{PastProblems, Timing};
 
-/// Time between two rounds, unless a reader waits or parts are left.
+/// Time between two rounds, unless a reader waits or the examiner has work left in its queue.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a round is at least this many times as long as the round, which limits the leader's CPU
 /// time for this loop.
 const PAUSE_FACTOR: u32 = 3;
 /// Longest such pause.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
-/// Time between two polls of what agents report in their sessions. This costs time for each node.
+/// Time between two polls of what agents report in their sessions. A poll visits every node, so it is too
+/// expensive for each round.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time that agents and controllers need to connect to a new leader.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
@@ -44,9 +45,9 @@ const CONNECT_TIME: Duration = Duration::from_secs(10);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(45);
 
 /// Guard that clears the published problems when the loop ends, because this controller no longer leads.
-struct Term<'a>(&'a PublishedProblems);
+struct PublishGuard<'a>(&'a PublishedProblems);
 
-impl Drop for Term<'_> {
+impl Drop for PublishGuard<'_> {
     fn drop(&mut self) {
         self.0.list.send_replace(None);
         *self.0.past.lock() = PastProblems::default();
@@ -56,12 +57,13 @@ impl Drop for Term<'_> {
 /// Runs while this controller leads.
 pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     let mut changes = core.published.subscribe();
-    let term = Term(core.extension::<PublishedProblems>());
-    let started = Instant::now();
+    let published = PublishGuard(core.extension::<PublishedProblems>());
+    let term_start = Instant::now();
     let mut examiner = Examiner::default();
-    let mut next_measurement = started;
+    let mut next_measurement = term_start;
     let mut timing = Timing::default();
-    let mut compiled = ProblemList::default();
+    // The examiner's latest list, without log lines.
+    let mut latest_list = ProblemList::default();
     let mut tails = LogTails::default();
     let risks = LossRisks::default();
     let outages = RegistryOutages::default();
@@ -70,7 +72,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     watchers.spawn(node_loss::watch(core.clone(), risks.clone()));
     watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
     loop {
-        let round = Instant::now();
+        let round_start = Instant::now();
         // Collect the facts. Readers are taken first, so that the round includes all changes before their
         // requests.
         let readers = std::mem::take(&mut *core.extension::<PublishedProblems>().readers.lock());
@@ -79,21 +81,22 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         }
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
         let state = core.published.state();
-        let is_measurement_due = next_measurement <= round;
+        let is_measurement_due = next_measurement <= round_start;
         if is_measurement_due {
-            next_measurement = round + MEASUREMENT_INTERVAL;
+            next_measurement = round_start + MEASUREMENT_INTERVAL;
         }
-        update_timing(&mut timing, &core, started.elapsed());
+        update_timing(&mut timing, &core, term_start.elapsed());
         let facts = Facts {
             timing,
             controllers: convert_controllers(&core, &state),
             measurements: is_measurement_due.then(|| read_measurements(&core, &sessions, &risks, &outages)),
-            has_connections: started.elapsed() >= CONNECT_TIME,
-            has_measurements: started.elapsed() >= MEASUREMENT_TIME,
+            has_connections: term_start.elapsed() >= CONNECT_TIME,
+            has_measurements: term_start.elapsed() >= MEASUREMENT_TIME,
             now: core.proposer.now(),
             state: state.clone(),
             routing,
         };
+        // The examination may run on another thread, so the examiner is moved there and back.
         let examine = move || {
             let list = examiner.examine(&facts);
             (examiner, list)
@@ -108,21 +111,24 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         // Publish the list, if it or its log lines have changed.
         let is_new = list.is_some();
         if let Some(list) = list {
-            compiled = list;
-            term.0.past.lock().observe(&compiled, core.proposer.now());
+            latest_list = list;
+            published.0.past.lock().observe(&latest_list, core.proposer.now());
         }
-        let has_new_lines = tails.update(&compiled, &state, &sessions);
+        let has_new_lines = tails.update(&latest_list, &state, &sessions);
         drop(state);
         if is_new || has_new_lines {
-            let list = tails.add_lines(&compiled);
-            if term.0.list.borrow().as_deref() != Some(&list) {
-                term.0.list.send_replace(Some(Arc::new(list)));
+            let list = tails.add_lines(&latest_list);
+            if published.0.list.borrow().as_deref() != Some(&list) {
+                published.0.list.send_replace(Some(Arc::new(list)));
             }
         }
-        // A reader may have given up.
-        readers.into_iter().for_each(|reader| _ = reader.send(()));
-        let earliest = Instant::now() + (round.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
-        let latest = if examiner.queue.is_empty() { round + INTERVAL } else { earliest };
+        for reader in readers {
+            // This fails if the reader has given up.
+            let _ = reader.send(());
+        }
+        // Pause in proportion to the round's duration. If work is left, continue right after that pause.
+        let earliest = Instant::now() + (round_start.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        let latest = if examiner.queue.is_empty() { round_start + INTERVAL } else { earliest };
         wait_for_round(&core, &mut changes, &mut examiner, earliest, latest).await?;
     }
 }

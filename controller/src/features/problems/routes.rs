@@ -30,12 +30,22 @@ use wharf_routes::{
 #[derive(Default)]
 pub(super) struct RouteIndex {
     routing: Arc<Routing>,
+    /// Kinds of ports on which the proxies listen, such as HTTP and HTTPS.
     entrances: BTreeSet<Entrance>,
-    /// By `STACK/NAME`: the positions in the table, each with the reason why another route gets its requests.
-    by_name: BTreeMap<String, Vec<(usize, Option<String>)>>,
+    /// By `STACK/NAME`. One name can have several entries in the routing table.
+    by_name: BTreeMap<String, Vec<IndexedRoute>>,
+    /// Names of the routes that lead to each service.
     by_service: BTreeMap<ServiceId, BTreeSet<String>>,
     /// Name of the first node with a proxy, if all such nodes are down.
     lost_proxy: Option<String>,
+}
+
+/// Entry of the routing table.
+struct IndexedRoute {
+    /// Index in `Routing::table.routes` and `Routing::sources`.
+    position: usize,
+    /// Explanation for users, if an earlier route gets (shadows) all requests of this route.
+    shadow: Option<String>,
 }
 
 impl RouteIndex {
@@ -45,7 +55,8 @@ impl RouteIndex {
             return false;
         }
         let entrances = list_entrances(state, routing);
-        // The dispatcher derives them again after many events that change nothing.
+        // The dispatcher builds a new table after many events that change no route, so compare the contents
+        // too.
         let is_same = self.routing == *routing && self.entrances == entrances;
         self.routing = routing.clone();
         self.entrances = entrances;
@@ -63,7 +74,7 @@ impl RouteIndex {
             // All users see the same text, so it names the shadowing route only if that belongs to the same
             // stack.
             let shadow = shadow.map(|shadow| describe_shadow(shadow, shadow.stack == route.stack));
-            self.by_name.entry(name).or_default().push((position, shadow));
+            self.by_name.entry(name).or_default().push(IndexedRoute { position, shadow });
         }
         true
     }
@@ -87,38 +98,47 @@ impl RouteIndex {
         self.by_service.get(&service).into_iter().flatten()
     }
 
+    /// Finds the entries of a route name that cannot serve requests: they are invalid or shadowed, have no
+    /// healthy task, or have lost all proxies.
     pub(super) fn examine(&self, state: &State, name: &str, now: Timestamp) -> Examination {
         let mut examination = Examination::default();
-        for (position, shadow) in self.by_name.get(name).into_iter().flatten() {
+        for IndexedRoute { position, shadow } in self.by_name.get(name).into_iter().flatten() {
             let route = &self.routing.table.routes[*position];
             let source = &self.routing.sources[*position];
             let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
-            let is_served = (route.serves_http && self.entrances.contains(&Entrance::Http))
+            let has_listener = (route.serves_http && self.entrances.contains(&Entrance::Http))
                 || (route.serves_https && self.entrances.contains(&Entrance::Https));
             let services = || list_backends(route).filter_map(|id| state.service(id));
-            let needs_tasks = is_served
+            // A service that is stopped, or scaled to zero while idle (asleep), is expected to have no task.
+            let needs_tasks = has_listener
                 && services().any(|service| {
                     is_meant_to_run(state, service) && state.activity(service) != Activity::Asleep
                 });
+            let mut problem = find_route_problem(&view, needs_tasks);
+            if problem.is_none()
+                && let Some(node) = &self.lost_proxy
+                && has_listener
+                && services().any(|service| is_meant_to_run(state, service))
+            {
+                problem = Some(describe_lost_proxies(&view, node));
+            }
+            // An outage during a rollout is marked as planned work. That does not apply to an unusable route,
+            // which only a change of its labels repairs.
             let is_rollout = services()
                 .filter_map(|service| service.rollout.as_ref())
                 .any(|rollout| rollout.state.is_active());
             let planned = if is_rollout && !view.unusable { Work::Rollout.name() } else { "" };
-            let problem = find_route_problem(&view, needs_tasks).or_else(|| {
-                let node = self.lost_proxy.as_deref()?;
-                let is_wanted = is_served && services().any(|service| is_meant_to_run(state, service));
-                is_wanted.then(|| describe_lost_proxies(&view, node))
-            });
-            examination
-                .problems
-                .extend(problem.map(|problem| v1::Problem { planned: planned.to_owned(), ..problem }));
+            if let Some(problem) = problem {
+                examination.problems.push(v1::Problem { planned: planned.to_owned(), ..problem });
+            }
             examination.tasks += view.tasks as usize;
         }
         examination
     }
 
-    /// Returns the problem that the recent requests of a route show. It ends with the route, or when people
-    /// stop its service.
+    /// Returns a problem if too many recent requests of a route have failed. Returns `None` if the route is
+    /// gone, or if users have stopped all its services. `is_listed` tells whether the last list already had
+    /// this problem.
     pub(super) fn examine_requests(
         &self,
         state: &State,
@@ -127,18 +147,22 @@ impl RouteIndex {
         is_listed: bool,
         now: Timestamp,
     ) -> Option<v1::Problem> {
-        let (position, _) = self.by_name.get(name)?.first()?;
-        let route = &self.routing.table.routes[*position];
-        let source = &self.routing.sources[*position];
+        let position = self.by_name.get(name)?.first()?.position;
+        let route = &self.routing.table.routes[position];
+        let source = &self.routing.sources[position];
         let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
-        // A cheap first check. Most routes have only a few failures, and their tasks need not be examined.
+        // Most routes have too few failures for a problem. Find that out with a dummy route and no time of
+        // replacement, before the expensive scan of the tasks.
         find_route_errors(&v1::Route::default(), traffic, now)?;
+        // Failures from before the tasks were replaced start no problem, so `find_route_errors` needs that
+        // time.
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
         let view = describe_route(state, &self.entrances, route, source, None, now);
         let mut problem = find_route_errors(&view, traffic, now)?;
-        // An update is not suspected if the last failure (0 if unknown) was before it.
+        // Suggest reverting the last update, unless the last failure was before it. `last_failure` is 0 if
+        // unknown.
         let failed_before_update = outcomes.last_failure > 0 && outcomes.last_failure < traffic.replaced;
         if let Some(service) = list_backends(route).find_map(|id| state.service(id))
             && !failed_before_update
@@ -149,8 +173,12 @@ impl RouteIndex {
     }
 }
 
-/// Returns the time since which a service has its current version and none of its earlier tasks. The start
-/// times of tasks are ignored for a service that can sleep, because waking up repairs nothing.
+/// Returns the time at which a service was last replaced completely. It is the latest of:
+///
+/// * the creation of the service;
+/// * the end of its last rollout;
+/// * the start of its oldest running task. This is ignored for a service that is scaled to zero while idle,
+///   because waking up repairs nothing.
 fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
     let rollout = service.rollout.as_ref().filter(|rollout| !rollout.state.is_active());
     let running =
@@ -164,7 +192,7 @@ fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {
     backend.into_iter().flat_map(|backend| &backend.pool.services).map(|id| ServiceId(*id))
 }
 
-/// Returns whether people have not stopped a service.
+/// Returns false if a user has stopped the service, or if it is a standalone container that is not active.
 fn is_meant_to_run(state: &State, service: &Service) -> bool {
     if service.is_standalone() {
         let mut containers = state.tasks_of(service.id).filter_map(|task| task.status.container.as_ref());

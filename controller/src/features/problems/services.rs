@@ -22,16 +22,16 @@ use wharf_problems::{
 };
 use wharf_proto::v1::Problem;
 
-/// Largest number of slots whose tasks are converted. One is enough to explain a problem.
+/// Largest number of slots that are passed to `wharf-problems`. One slot is enough to explain a problem.
 const MAX_SLOTS: usize = 50;
-/// Time between two examinations of a service that follows new images.
+/// Time between two examinations of a service that is updated automatically when its image changes.
 const IMAGE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Time between two examinations of a problem that names the age of a backup.
 pub(super) const AGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Signal of `wharf kill`.
 const SIGKILL: u8 = 9;
 /// Kinds of problems that an unavailable node can cause. A program that keeps failing would fail on any node.
-const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
+const KINDS_CAUSED_BY_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
 
 /// Node that cannot run tasks.
 pub(super) struct Absence<'a>(&'a Node);
@@ -57,6 +57,7 @@ pub(super) fn find_absent_node(state: &State, nodes: impl Iterator<Item = NodeId
     nodes.filter_map(|id| state.node(id)).find(is_absent).map(|node| Absence(node))
 }
 
+/// Finds the problems of a service. `has_route` tells whether a route of the reverse proxy leads to it.
 pub(super) fn examine_service(
     state: &State,
     service: &Service,
@@ -68,11 +69,12 @@ pub(super) fn examine_service(
     let mut task_count = 0;
     for (_, tasks) in state.slots_of(service.id) {
         task_count += tasks.len();
-        if !is_slot_calm(state, service, &tasks, now) {
+        if !is_slot_healthy(state, service, &tasks, now) {
             slots.push(tasks);
         }
     }
-    // Failures come first, and then the tasks that have waited longest.
+    // Slots whose latest task has ended or is a restart come first (`false` sorts first). Within each group,
+    // the slot whose task has been in its state for the longest time comes first.
     slots.sort_by_key(|tasks| {
         tasks.last().map(|last| (last.restarts == 0 && !last.is_final(), last.status.since))
     });
@@ -81,22 +83,27 @@ pub(super) fn examine_service(
     let view = convert_service(state, service);
     let mut problem =
         find_service_problem(&view, &tasks, now).or_else(|| find_ended_server(&view, &tasks, has_route));
-    // Add the cause.
+    // Name an unavailable node as the cause, if it can cause this kind of problem or a task was lost with its
+    // node.
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
-    let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
+    let has_lost_task = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
     if let Some(problem) = &mut problem
-        && (problem.kind().is_some_and(|kind| KINDS_OF_NODES.contains(&kind)) || is_interrupted())
+        && (problem.kind().is_some_and(|kind| KINDS_CAUSED_BY_NODES.contains(&kind)) || has_lost_task())
         && let Some(absence) = find_absent_node(state, nodes)
     {
         absence.explain(problem);
     }
+    // Add the advice that is specific to the kind of problem.
     let mut mentions_backup_age = false;
     match &mut problem {
         Some(problem) if problem.kind() == Some(Kind::NoNode) => {
             let unplaced =
                 || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
+            // Volumes can keep a task from being placed in three ways: a volume is on an unavailable node, a
+            // volume is in use by a move, backup or restore, or the task's volumes are on different nodes.
             if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
                 explain_stranded_volume(problem, volume, now);
+                // If a standby copy on another node is taking over, this replaces the advice.
                 if volume.absence != NodeAbsence::Drained {
                     explain_takeover(problem, state, volume.name);
                 }
@@ -113,13 +120,14 @@ pub(super) fn examine_service(
         }
         _ => {}
     }
-    let update = assess(state, service, now);
+    // `None` unless the service is updated automatically when its image changes.
+    let image_update = assess(state, service, now);
     let deadlines = [
         mentions_backup_age.then(|| now.plus(AGE_INTERVAL)),
         find_next_deadline(&view, &tasks, now),
-        update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
+        image_update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
     ];
-    let of_image = update.and_then(|update| find_image_problem(service, &update, now));
+    let of_image = image_update.and_then(|image_update| find_image_problem(service, &image_update, now));
     Examination {
         problems: problem.into_iter().chain(of_image).collect(),
         deadline: deadlines.into_iter().flatten().min(),
@@ -127,13 +135,15 @@ pub(super) fn examine_service(
     }
 }
 
+/// Returns whether a volume of the task is being moved, or is reserved (`hold`) for an operation such as a
+/// restore.
 fn has_busy_volume(state: &State, task: &Task) -> bool {
     let names = state.volumes_of(task);
     let mut volumes = names.iter().filter_map(|name| state.volume(name));
     volumes.any(|volume| volume.hold.is_some() || volume.moving.is_some())
 }
 
-/// Returns a volume of a task that is only on a node which runs no tasks.
+/// Returns a volume of a task whose only node is removed, not ready or drained.
 fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVolume<'a>> {
     let names = state.volumes_of(task);
     let volumes = || names.iter().filter_map(|name| state.volume(name));
@@ -142,7 +152,7 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
         if !is_local {
             return None;
         }
-        let (id, node) = volume.nodes.iter().next()?;
+        let (id, recorded_name) = volume.nodes.iter().next()?;
         let absence = match state.node(*id) {
             None => NodeAbsence::Removed,
             Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
@@ -152,11 +162,12 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
         let is_usable = |node: &&Arc<Node>| {
             node.status.state == NodeState::Ready && node.availability == Availability::Active
         };
-        // The task needs all its volumes on one node.
+        // Suggest a node for the restore. The task needs all its volumes on one node, so prefer the nodes of
+        // its other volumes.
         let homes = volumes().flat_map(|other| other.nodes.keys()).filter_map(|id| state.node(*id));
         Some(StrandedVolume {
             name: &volume.name,
-            node: state.node(*id).map_or(&**node, |node| node.name.as_str()),
+            node: state.node(*id).map_or(&**recorded_name, |node| node.name.as_str()),
             absence,
             last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at),
             other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
@@ -168,7 +179,8 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
 /// The problem remains, because the job's work is still missing.
 fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
-    // SIGKILL is what users are advised to send to a run that hangs.
+    // Users are advised to send SIGKILL to a job that hangs. So a SIGKILL counts as intended, unless a failed
+    // health check or the OOM killer has caused it.
     let exit = task.filter(|task| !task.status.unhealthy).and_then(|task| task.status.exit);
     if problem.kind() == Some(Kind::JobFailed)
         && exit.is_some_and(|exit| exit.signal == Some(SIGKILL) && !exit.oom_killed)
@@ -184,20 +196,22 @@ fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     Severity::Warning.name().clone_into(&mut problem.severity);
 }
 
-/// Returns whether the tasks of a slot, the oldest first, explain no problem.
-fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
-    let is_calm = |task: &Task| {
+/// Returns whether a slot can be skipped, because it explains no problem. `tasks` are sorted from old to new.
+fn is_slot_healthy(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
+    let is_healthy = |task: &Task| {
         let node = task.node.and_then(|node| state.node(node));
+        // A task is settled if it runs, or if it has ended and cannot be part of a current crash loop.
         is_settled(task, now)
             && (task.is_final() || node.is_some_and(|node| node.status.state == NodeState::Ready))
     };
     match tasks.last() {
+        // The latest task has ended and was not replaced. That is only normal for a job that has succeeded.
         Some(last) if last.is_final() => {
             last.status.state == TaskState::Complete && service.spec.mode.is_job()
         }
         // The task of a scheduled job is always needed, because it shows when the run really started.
         Some(_) if service.spec.schedule.is_some() => false,
-        _ => tasks.iter().all(|task| is_calm(task)),
+        _ => tasks.iter().all(|task| is_healthy(task)),
     }
 }
 

@@ -13,19 +13,22 @@ use wharf_problems::Timing;
 /// Otherwise, only that controller was disconnected.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 
-/// Updates the timing. It keeps the longest outage, because a controller forgets its own when it stops.
+/// Updates `timing` for a new round. `timing.outage` only grows, because a controller forgets its own outage
+/// when it restarts.
 pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration) {
     timing.term_age = term_age;
     timing.clocks = core.proposer.read_clocks();
     // The reports of the others are needed too, because this leader may have just been started.
-    let own_outage = core.leader_timeout.find_last_outage().map(|(time, age)| (millis(time), millis(age)));
+    let own_outage =
+        core.leader_timeout.find_last_outage().map(|(length, age)| (millis(length), millis(age)));
     let peer_outages = core.peer_statuses.latest().into_values().map(|report| {
         let age = report.status.leaderless_age.saturating_add(millis(report.received_at.elapsed()));
         (report.status.leaderless_time, age)
     });
+    // An outage that ended when this term began has the same age as the term.
     let before_term = peer_outages
         .chain(own_outage)
         .filter(|(_, age)| Duration::from_millis(age.abs_diff(millis(term_age))) <= ELECTION_TIME);
     timing.outage =
-        before_term.map(|(time, _)| Duration::from_millis(time)).fold(timing.outage, Duration::max);
+        before_term.map(|(length, _)| Duration::from_millis(length)).fold(timing.outage, Duration::max);
 }

@@ -12,7 +12,7 @@ use wharf_cluster::{model::ProjectContent, state::State};
 use wharf_identity::VaultKey;
 use wharf_proto::v1::ProjectListing;
 
-/// Contents of one stack.
+/// Access to the encrypted chunks and listings of one stack.
 pub struct Contents<'a> {
     key: VaultKey,
     pub(super) state: &'a State,
@@ -25,8 +25,8 @@ impl<'a> Contents<'a> {
         Contents { key, state, stack }
     }
 
-    /// Returns the id of the chunk with this digest. Unlike the digest, it does not allow guessing the
-    /// content.
+    /// Returns the id under which the chunk with this digest is stored. The id is a keyed hash, so it does
+    /// not allow guessing the content, as the plain digest would.
     pub(super) fn name_chunk(&self, digest: &str) -> Arc<str> {
         self.key.digest(&format!("project-chunk/{}", self.stack), digest.as_bytes()).into()
     }
@@ -36,7 +36,8 @@ impl<'a> Contents<'a> {
         self.key.digest(&format!("project-listing/{}", self.stack), encoded).into()
     }
 
-    /// Encrypts a chunk or a listing.
+    /// Encrypts a chunk or a listing. `parts` are the sorted ids of a listing's chunks, and empty for a
+    /// chunk.
     pub(super) fn seal(
         &self,
         id: &str,
@@ -49,6 +50,7 @@ impl<'a> Contents<'a> {
         Ok(Arc::new(ProjectContent { data: data.into(), size: plain.len() as u64, parts }))
     }
 
+    /// Returns a chunk or a listing in its encrypted form.
     pub(super) fn find(&self, id: &str) -> Result<&'a Arc<ProjectContent>, Status> {
         let found = self.state.project_content(self.stack, id);
         found.ok_or_else(|| {
@@ -74,6 +76,7 @@ impl<'a> Contents<'a> {
         })
     }
 
+    /// Returns the authenticated data of the encryption, which ties a ciphertext to its stack and id.
     fn create_additional_data(&self, id: &str) -> String {
         format!("project/{}/{id}", self.stack)
     }

@@ -8,127 +8,133 @@
 //!   uploaded once (`existing_data`) or used where it is (`in_place`).
 //! * read-only files, or a path of the node (`mount_kinds`).
 //!
+//! The `Arrangement` tells which volume contains each source. The `Binding` of a volume tells when it is tied
+//! to a node: at the start of its first task, at the first write, or never (each node has its own copy). The
+//! *layout* of a project tells from where and how the client has loaded it.
+//!
 //! Below feature level 7 there were no directories. A writable mount became a path of the node, or was
 //! *guessed* to be read-only. Such mounts keep their meaning, so that an upgrade loses no data and restarts
 //! no task.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use tonic::Status;
 
 use super::{
-    existing_data::{is_within_data, refuse_large_files},
-    mount_kinds::{PreviousMounts, remove_dots},
-    staging::{MountOutcome, OfferedBind, Staging, find_container, move_entries, name_files},
+    existing_data::refuse_large_files,
+    mount_kinds::PreviousMounts,
+    node_paths::SeparatedBinds,
+    source_contents::SourceContent,
+    staging::{MountOutcome, OfferedBind, PartialFiles, Staging, find_container, name_files},
     versions::has_same_files,
 };
 use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, list_outer_paths, name_volume},
+    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
 };
-use wharf_proto::{
-    project::join_paths,
-    v1::{
-        self, OfferedMount, ProjectEntry, ProjectLayout, ProjectListing, mount,
-        offered_mount::{Content, Meaning},
-        project_entry::Kind,
-    },
+use wharf_proto::v1::{
+    self, OfferedMount, ProjectLayout, mount,
+    offered_mount::{Content, Meaning},
+    project_entry::Kind,
 };
-
-/// Content of the project at a source.
-#[derive(Clone)]
-enum Offered<'a> {
-    Files(Arc<ProjectListing>),
-    Nothing,
-    /// Content that cannot be stored with the stack, according to the offer of this source or of a parent.
-    Data(&'a OfferedMount),
-}
 
 /// Directories of a request.
 struct Directories<'a> {
     arrangement: Arrangement,
     /// Contents by source. Sources that no service mounts itself are added when they are needed.
-    offered: BTreeMap<String, Offered<'a>>,
-    /// True if the project comes from another place than the last time.
+    contents: BTreeMap<String, SourceContent<'a>>,
+    /// True if the project was loaded from another directory or repository than the last time.
     has_moved: bool,
 }
 
-/// Returns whether a mount has `x-wharf-from`. `is_chosen` is also set for `:rw`, but then with a reason.
-fn is_explicit(offer: &OfferedMount) -> bool {
-    offer.is_chosen && offer.reason.is_empty()
-}
-
+/// Returns the absolute path at which the relative paths of a project begin.
 pub(super) fn locate_project(layout: &ProjectLayout) -> PathBuf {
     Path::new(&layout.root).join(&layout.directory)
 }
 
 impl<'a> Staging<'a> {
-    /// Decides the kind of each offered mount. Returns false if a mount may be read-only because of a guess.
+    /// Decides the kind of each offered mount, and updates the spec.
+    ///
+    /// Returns the value for `ProjectLayout::has_directories`, which is stored with the project. It is false
+    /// if a writable mount may have been made read-only by a guess, so that `list_uses` looks for such mounts
+    /// the next time.
     pub(super) fn add_mounts(
         &mut self,
         spec: &mut v1::StackSpec,
         past: &PreviousMounts<'_>,
         binds: Vec<OfferedBind<'a>>,
     ) -> Result<bool, Status> {
-        let state = self.contents.state;
-        let stack = self.contents.stack;
-        let has_agents =
-            state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
-        if state.level() < Level::SEVENTH
-            || (!has_agents && state.list_directory_volumes(stack).next().is_none())
-        {
-            binds.iter().try_for_each(|bind| self.add_other_mount(spec, past, bind).map(drop))?;
+        if !self.can_use_directories() {
+            for bind in &binds {
+                self.add_other_mount(spec, past, bind)?;
+            }
             return Ok(false);
         }
-        let stored =
+        let state = self.contents.state;
+        let stack = self.contents.stack;
+        let previous_project =
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
-        let stored = stored.as_ref().and_then(|listing| listing.layout.as_ref());
-        let (others, binds) = self.take_node_paths(spec, past, binds);
-        for bind in &others {
+        let previous_layout = previous_project.as_ref().and_then(|listing| listing.layout.as_ref());
+        let SeparatedBinds { excluded, candidates: binds } = self.separate_node_paths(spec, past, binds);
+        for bind in &excluded {
             self.add_other_mount(spec, past, bind)?;
         }
-        let uses = self.list_uses(spec, past, &binds, stored)?;
+
+        // Decide which volumes the other mounts need, and declare these volumes in the spec.
+        let uses = self.list_uses(spec, past, &binds, previous_layout)?;
         let layout = self.project.listing.as_ref().and_then(|listing| listing.layout.as_ref());
         let mut arrangement = arrange(state, stack, &uses);
         self.declare_in_place(spec, &binds, &mut arrangement)?;
-        let offered = self.list_offered(&binds, &arrangement);
+        let contents = self.list_source_contents(&binds, &arrangement);
         let mut directories = Directories {
             arrangement,
-            offered,
-            has_moved: stored.map(locate_project) != layout.map(locate_project),
+            contents,
+            has_moved: previous_layout.map(locate_project) != layout.map(locate_project),
         };
         self.declare_volumes(spec, &binds, &directories.arrangement);
+
+        // Replace the mounts. A source that is in no volume is one to which nothing can write.
         let mut has_guesses = false;
         for bind in &binds {
             if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
                 check_declaration(spec, &mount)?;
                 self.add_directory(spec, past, bind, &directories, mount)?;
-            } else if self.add_read_only(spec, past, bind)? {
-                has_guesses = true;
+            } else {
+                let is_guess = self.add_read_only(spec, past, bind)?;
+                has_guesses |= is_guess;
             }
         }
         for bind in &binds {
             self.add_inner_directories(spec, bind, &mut directories)?;
         }
-        self.check_left_data(spec, past, &binds, &directories.arrangement, stored)?;
+        self.check_left_data(spec, past, &binds, &directories.arrangement, previous_layout)?;
         Ok(!has_guesses)
     }
 
-    /// Describes how each mount uses its source, for `arrange`. `stored` is the layout of the previous
-    /// project.
+    /// Returns whether the controllers and the agents support directories. One such agent is enough. No agent
+    /// is needed if the cluster has no nodes yet, or if the stack has directories already.
+    fn can_use_directories(&self) -> bool {
+        let state = self.contents.state;
+        let has_agent_support =
+            state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
+        state.level() >= Level::SEVENTH
+            && (has_agent_support || state.list_directory_volumes(self.contents.stack).next().is_some())
+    }
+
+    /// Describes how each mount uses its source. `arrange` puts each use that has `is_writable` into a
+    /// volume.
     fn list_uses(
         &mut self,
         spec: &v1::StackSpec,
         past: &PreviousMounts<'_>,
         binds: &[OfferedBind<'a>],
-        stored: Option<&ProjectLayout>,
+        previous_layout: Option<&ProjectLayout>,
     ) -> Result<Vec<PathUse<'a>>, Status> {
-        let had_guesses = stored.is_some_and(|layout| !layout.has_directories);
+        let had_guesses = previous_layout.is_some_and(|layout| !layout.has_directories);
         let mut uses = Vec::new();
         let mut comparisons = BTreeMap::new();
         for bind in binds {
@@ -136,24 +142,29 @@ impl<'a> Staging<'a> {
             let is_global = spec.services.get(&offer.service).is_some_and(is_global);
             let needs_volume = if bind.is_writable {
                 let stays_read_only = had_guesses && self.stays_uploaded(past, offer, &mut comparisons)?;
-                // A client that does not report the content could not upload the data of a new directory.
+                // A client that does not report the content cannot upload existing data, so it gets no new
+                // volume.
                 !stays_read_only && offer.content() != Content::Unknown
             } else {
-                // Read-only files that are too large to be stored with the stack need a volume, too, except
-                // for a global service, which needs them on each node.
+                // Read-only files need a volume too, if they are too large to be stored with the stack. Two
+                // cases are excluded: a relocated project (read from a repository or from the cluster) has no
+                // client that could upload them, and a global service needs them on each node.
                 let is_too_large = (offer.meaning(), offer.content()) == (Meaning::Node, Content::Data);
                 is_too_large && !self.project.is_relocated && !is_global
             };
             let root = self.find_tree(offer).and_then(|tree| tree.entries.first());
+            // If the client suggests a path of the node, the service will probably write to the source. That
+            // hint is ignored for a source that is missing now but had files before.
             let has_lost_files = offer.content() == Content::Missing
                 && self.find_previous(&offer.service, &offer.source).is_some();
+            let is_write_likely = offer.meaning() != Meaning::Project && !has_lost_files;
             uses.push(PathUse {
                 service: &offer.service,
                 source: &offer.source,
                 is_writable: needs_volume,
                 is_global,
                 is_file: root.is_some_and(|root| root.kind() == Kind::File),
-                has_sign: offer.meaning() != Meaning::Project && !has_lost_files,
+                has_sign: is_write_likely,
             });
         }
         Ok(uses)
@@ -168,7 +179,8 @@ impl<'a> Staging<'a> {
     ) {
         for (name, directory) in arrangement.list_volumes() {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
-            // Only data that has a node can be backed up, or have a standby.
+            // Only a volume that has a node can be backed up or have a standby, so such a volume does not
+            // wait for the first write.
             let needs_node = (declared.backup.is_some() || declared.standby.is_some())
                 && directory.binding == Binding::OnWrite;
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
@@ -184,91 +196,9 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Splits the mounts into those that cannot become directories, and the rest. The former have
-    /// `x-wharf-from`, or are paths of nodes already. They keep that path even if their service is new, or
-    /// the project has moved.
-    fn take_node_paths(
-        &self,
-        spec: &v1::StackSpec,
-        past: &PreviousMounts<'_>,
-        binds: Vec<OfferedBind<'a>>,
-    ) -> (Vec<OfferedBind<'a>>, Vec<OfferedBind<'a>>) {
-        let state = self.contents.state;
-        let stack = self.contents.stack;
-        let mounts =
-            state.services_of(stack).flat_map(|service| service.spec.template.container.directory_mounts());
-        let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
-        let is_directory = |source: &str| {
-            mounted.contains(source)
-                || state
-                    .volume(&name_volume(stack, source))
-                    .is_some_and(|volume| volume.spec.directory.is_some())
-        };
-        // Paths on the nodes, by source: first those that are known or requested.
-        let mut places: BTreeMap<&str, String> = BTreeMap::new();
-        for OfferedBind { offer, path, propagates, .. } in &binds {
-            let known = if is_directory(&offer.source) { None } else { past.find_known_path(offer, path) };
-            let is_chosen = *propagates || (is_explicit(offer) && offer.meaning() == Meaning::Node);
-            if let Some(place) = known.or(is_chosen.then_some(path.as_str())) {
-                places.entry(offer.source.as_str()).or_insert_with(|| place.to_owned());
-            }
-        }
-        let containers =
-            spec.services.values().filter_map(|service| service.template.as_ref()?.container.as_ref());
-        let named: BTreeSet<&str> = (containers.flat_map(|container| &container.mounts))
-            .filter_map(|mount| {
-                if let Some(mount::Kind::Bind(bind)) = &mount.kind {
-                    Some(bind.source.as_str())
-                } else {
-                    None
-                }
-            })
-            .collect();
-        // Then the paths with data that the new spec no longer names, matched to a source by their last
-        // components.
-        for old in past.list_data_paths().into_iter().filter(|old| !named.contains(old)) {
-            let is_match = |bind: &&OfferedBind<'a>| match remove_dots(&bind.offer.source).as_str() {
-                "" => past.find_mount(bind.offer).and_then(Mount::data_directory) == Some(old),
-                names => Path::new(old).ends_with(names),
-            };
-            let found = binds
-                .iter()
-                .filter(|bind| bind.is_writable)
-                .filter(is_match)
-                .max_by_key(|bind| bind.offer.source.len());
-            let was_uploaded =
-                |offer: &OfferedMount| self.find_previous(&offer.service, &offer.source).is_some();
-            if let Some(bind) =
-                found.filter(|bind| !is_directory(&bind.offer.source) && !was_uploaded(bind.offer))
-            {
-                places.entry(bind.offer.source.as_str()).or_insert_with(|| old.to_owned());
-            }
-        }
-        let mut others = Vec::new();
-        let mut rest = Vec::new();
-        for bind in binds {
-            let source = bind.offer.source.as_str();
-            let find_outer = || {
-                if !bind.is_writable || is_directory(source) {
-                    return None;
-                }
-                let mut outer = places.iter().rev();
-                outer.find_map(|(outer, place)| Some(join_paths(place, find_inner_path(outer, source)?)))
-            };
-            match places.get(source).cloned().or_else(find_outer) {
-                _ if is_explicit(bind.offer) => others.push(bind),
-                Some(path) => {
-                    let path = past.find_known_path(bind.offer, &bind.path).map_or(path, str::to_owned);
-                    others.push(OfferedBind { path, ..bind });
-                }
-                None => rest.push(bind),
-            }
-        }
-        (others, rest)
-    }
-
-    /// Returns whether a mount that a guess has made read-only stays so. An upgrade must restart nothing, so
-    /// it does until its files change. `comparisons` has the results so far, by source and version.
+    /// Returns whether a mount that a guess has made read-only remains read-only. An upgrade must not restart
+    /// tasks, so the mount remains read-only until its files or its definition change. `comparisons` caches
+    /// whether the files are the same, by source and previous version.
     fn stays_uploaded(
         &mut self,
         past: &PreviousMounts<'_>,
@@ -289,44 +219,8 @@ impl<'a> Staging<'a> {
             .or_insert_with(|| has_same_files(&before, tree)))
     }
 
-    /// Returns the content that the project has at each source.
-    fn list_offered(
-        &self,
-        binds: &[OfferedBind<'a>],
-        arrangement: &Arrangement,
-    ) -> BTreeMap<String, Offered<'a>> {
-        let mut data: Vec<&OfferedBind<'a>> =
-            binds.iter().filter(|bind| bind.offer.content() == Content::Data).collect();
-        // The innermost comes first, and a writer before a reader, because it has the reason.
-        data.sort_by_key(|bind| (std::cmp::Reverse(bind.offer.source.len()), !bind.is_writable));
-        let mut offered = BTreeMap::new();
-        for OfferedBind { offer, .. } in binds {
-            offered.entry(offer.source.clone()).or_insert_with(|| {
-                // A reader of a path within uploaded data must not merge this machine's files into it.
-                let place = arrangement.find_mount(&offer.source).map(|mount| mount.volume);
-                let is_around = |outer: &&OfferedMount| {
-                    let is_data = |inner: &str| {
-                        inner.is_empty()
-                            || self
-                                .find_partial_tree(outer)
-                                .is_none_or(|(_, data)| is_within_data(inner, data))
-                    };
-                    find_inner_path(&outer.source, &offer.source).is_some_and(is_data)
-                        && arrangement.find_mount(&outer.source).map(|mount| mount.volume) == place
-                };
-                match (data.iter().map(|bind| bind.offer).find(is_around), self.find_tree(offer)) {
-                    (Some(outer), _) => Offered::Data(outer),
-                    (None, Some(tree)) => Offered::Files(Arc::new(remove_placeholders(tree.clone()))),
-                    (None, None) => Offered::Nothing,
-                }
-            });
-        }
-        add_inner_files(&mut offered, arrangement);
-        offered
-    }
-
-    /// Adds a mount to which nothing can write, or that an older client offers. Returns true if a guess has
-    /// made it read-only.
+    /// Adds a mount whose source is in no volume. Returns true if the mount is writable in the Compose file,
+    /// and a guess has made it read-only.
     fn add_read_only(
         &mut self,
         spec: &mut v1::StackSpec,
@@ -361,47 +255,40 @@ impl<'a> Staging<'a> {
         mount: DirectoryMount,
     ) -> Result<(), Status> {
         let offer = bind.offer;
-        let offered = directories.offered.get(&offer.source).cloned().unwrap_or(Offered::Nothing);
+        let content = directories.contents.get(&offer.source).cloned().unwrap_or(SourceContent::Nothing);
         let binding = directories.arrangement.find_binding(&offer.source);
-        match &offered {
+        // Files that the mount gets from the project are recorded in `mounted`, so that they are stored with
+        // the stack.
+        match &content {
             _ if mount.is_in_place => self.describe_in_place(spec, offer, &mount),
-            Offered::Data(data) if data.source == offer.source => {
+            SourceContent::Data(data) if data.source == offer.source => {
                 self.check_data(spec, bind, data, &mount, binding)?;
                 if self.find_partial_tree(data).is_some() {
                     self.mounted.insert(data.path());
                 }
             }
-            Offered::Files(_) => _ = self.mounted.insert(offer.path()),
-            Offered::Data(_) | Offered::Nothing => {}
+            SourceContent::Files(_) => _ = self.mounted.insert(offer.path()),
+            // The data belongs to a parent of this source, and is checked with the mount of that parent.
+            SourceContent::Data(_) => {}
+            SourceContent::Nothing => {}
         }
-        let is_new = !matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.source == offer.source);
-        if is_new {
-            let name = if let Offered::Files(tree) = &offered {
-                name_files(&offer.source, tree)
-            } else {
-                offer.source.clone()
-            };
-            let has_node =
-                self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty());
-            let place = match binding {
-                Some(Binding::PerNode) => "Each node keeps what its containers write",
-                Some(Binding::OnWrite) if !has_node => {
-                    "It binds no task to a node until a container writes there"
-                }
-                _ => "All tasks that use it run on the node that has it",
-            };
-            self.staged.add_note(offer, format!("{name} is in volume {}. {place}", mount.volume));
-            if let Some(old) = past.find_mount(offer).and_then(Mount::data_directory) {
+        let previous_mount = past.find_mount(offer);
+        let previous_directory = match previous_mount.map(|previous| &previous.kind) {
+            Some(MountKind::Directory(directory)) => Some(directory),
+            _ => None,
+        };
+        if previous_directory.is_none_or(|previous| previous.source != offer.source) {
+            self.describe_new_directory(offer, &content, &mount, binding);
+            if let Some(old) = previous_mount.and_then(Mount::data_directory) {
                 self.staged.add_note(
                     offer,
                     format!("the data in {old} stays on its node; to keep using it, mount {old}"),
                 );
             }
         }
-        let mount = self.add_files(offer, &offered, directories.has_moved, mount)?;
+        let mount = self.add_files(offer, &content, directories.has_moved, mount)?;
         let has_canary = spec.services.get(&offer.service).is_some_and(|service| service.canary.is_some());
-        let old = past.find_mount(offer).map(|old| &old.kind);
-        if has_canary && matches!(old, Some(MountKind::Directory(old)) if old.version != mount.version) {
+        if has_canary && previous_directory.is_some_and(|previous| previous.version != mount.version) {
             let text = format!(
                 "all tasks on the canary's node get the new files of {} before the promotion, because they share it; to try \
                  files on the canary alone, mount them with :ro",
@@ -417,11 +304,44 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns a mount with the version of its files. If the project has none there, the previous files stay.
+    /// Adds a note to the plan that names the volume of a source, and tells when the volume is tied to a
+    /// node.
+    fn describe_new_directory(
+        &mut self,
+        offer: &OfferedMount,
+        content: &SourceContent<'_>,
+        mount: &DirectoryMount,
+        binding: Option<Binding>,
+    ) {
+        let name = if let SourceContent::Files(tree) = content {
+            name_files(&offer.source, tree)
+        } else {
+            offer.source.clone()
+        };
+        let place = match binding {
+            Some(Binding::PerNode) => "Each node keeps what its containers write",
+            Some(Binding::OnWrite) if !self.has_node(&mount.volume) => {
+                "It binds no task to a node until a container writes there"
+            }
+            _ => "All tasks that use it run on the node that has it",
+        };
+        self.staged.add_note(offer, format!("{name} is in volume {}. {place}", mount.volume));
+    }
+
+    /// Returns whether a volume exists and is placed on a node.
+    fn has_node(&self, volume: &str) -> bool {
+        self.contents.state.volume(volume).is_some_and(|volume| !volume.nodes.is_empty())
+    }
+
+    /// Returns `mount` with the version and the lineage of the files that the node merges into its volume. If
+    /// the project has no files for the source, the previous version stays.
+    ///
+    /// The node deletes a file that a new version lacks only if a version of the same *lineage* has brought
+    /// the file. So starting a new lineage keeps all files in the volume.
     fn add_files(
         &mut self,
         offer: &OfferedMount,
-        offered: &Offered<'_>,
+        content: &SourceContent<'_>,
         has_moved: bool,
         mount: DirectoryMount,
     ) -> Result<DirectoryMount, Status> {
@@ -429,25 +349,33 @@ impl<'a> Staging<'a> {
             return Ok(mount);
         }
         let previous = self.find_previous(&offer.service, &mount.source);
-        let files = match offered {
-            Offered::Files(tree) => Some((&**tree, &[][..])),
-            Offered::Data(data) if data.source == mount.source => self.find_partial_tree(data),
-            Offered::Data(_) | Offered::Nothing => None,
+        let files = match content {
+            SourceContent::Files(tree) => Some(PartialFiles { listing: tree, data_paths: &[] }),
+            SourceContent::Data(data) if data.source == mount.source => self.find_partial_tree(data),
+            SourceContent::Data(_) | SourceContent::Nothing => None,
         };
-        let Some((tree, data)) = files else {
-            let (version, lineage) = previous.unwrap_or_default();
-            return Ok(DirectoryMount { version: version.to_owned(), lineage: lineage.to_owned(), ..mount });
+        let Some(PartialFiles { listing: tree, data_paths }) = files else {
+            let kept = previous.unwrap_or_default();
+            return Ok(DirectoryMount {
+                version: kept.version.to_owned(),
+                lineage: kept.lineage.to_owned(),
+                ..mount
+            });
         };
-        let version =
-            self.versions.add_files(&mount.source, tree, data, previous.map(|(version, _)| version))?;
+        let version = self.versions.add_files(
+            &mount.source,
+            tree,
+            data_paths,
+            previous.map(|previous| previous.version),
+        )?;
         self.staged.add_differences(&offer.service, &version.changes);
-        // A checkout, or the directory of another computer, lacks files that are data.
+        // In two cases, the files that the new version lacks may be data, and must stay in the volume:
+        // * The project has moved. A Git checkout, or a copy on another computer, does not contain the data.
+        // * Files count as data now. A small database is uploaded like other files, but is left out once it
+        //   has grown.
         let lacks_data = has_moved && version.has_removals;
-        // A small database is uploaded like other files, but is left out once it has grown.
         let keeps_files = lacks_data || version.has_new_data;
-        if lacks_data
-            && self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty())
-        {
+        if lacks_data && self.has_node(&mount.volume) {
             let text = format!(
                 "the removed files of {} stay in its volume, because the project has come from another place before",
                 mount.source
@@ -457,16 +385,17 @@ impl<'a> Staging<'a> {
         if previous.is_none() && !tree.has_only_placeholders() {
             self.describe_first_files(offer, &mount, tree);
         }
-        // A version removes only files of its own lineage, so a new lineage keeps the files that it lacks.
+        // A new lineage is named after its first version.
         let lineage = match previous {
-            Some((_, lineage)) if !keeps_files => lineage.to_owned(),
+            Some(previous) if !keeps_files => previous.lineage.to_owned(),
             _ => version.id.clone(),
         };
         Ok(DirectoryMount { version: version.id.clone(), lineage, ..mount })
     }
 
-    /// Adds mounts for the volumes within the source of a mount, so that its container sees what others write
-    /// there.
+    /// Adds mounts for the volumes within the source of a mount. For example, if one service mounts `./app`
+    /// and another writes to `./app/uploads`, the first service also needs the volume of `./app/uploads` to
+    /// see these writes.
     fn add_inner_directories(
         &mut self,
         spec: &mut v1::StackSpec,
@@ -475,22 +404,23 @@ impl<'a> Staging<'a> {
     ) -> Result<(), Status> {
         let offer = bind.offer;
         let Some(container) = find_container(spec, &offer.service) else { return Ok(()) };
-        let own: Vec<String> = container.mounts.iter().map(|mount| mount.target.clone()).collect();
+        let targets: Vec<String> = container.mounts.iter().map(|mount| mount.target.clone()).collect();
         let Some(outer) = container.mounts.iter().find(|mount| mount.target == offer.target) else {
             return Ok(());
         };
+        // A path of the node gets no volumes mounted into it.
         if matches!(outer.kind, Some(mount::Kind::Bind(_))) {
             return Ok(());
         }
         let read_only = outer.read_only;
-        for (target, mount) in directories.arrangement.list_inner_mounts(&offer.source, &offer.target, &own) {
-            let offered = directories.offered.entry(mount.source.clone()).or_insert_with(|| {
-                let path = find_inner_path(&offer.source, &mount.source);
-                let inner =
-                    self.find_tree(offer).zip(path).and_then(|(tree, path)| select_entries(tree, path));
-                inner.map_or(Offered::Nothing, |tree| Offered::Files(Arc::new(remove_placeholders(tree))))
-            });
-            let mount = self.add_files(offer, offered, directories.has_moved, mount)?;
+        for (target, mount) in
+            directories.arrangement.list_inner_mounts(&offer.source, &offer.target, &targets)
+        {
+            let content = directories
+                .contents
+                .entry(mount.source.clone())
+                .or_insert_with(|| self.find_inner_content(offer, &mount.source));
+            let mount = self.add_files(offer, content, directories.has_moved, mount)?;
             container.mounts.push(v1::Mount {
                 target,
                 read_only,
@@ -498,30 +428,6 @@ impl<'a> Staging<'a> {
             });
         }
         Ok(())
-    }
-}
-
-/// Completes the files of each source by the files of the sources within it that have the same volume. The
-/// client leaves them out if they look like data, and the node would take that for their removal.
-fn add_inner_files(offered: &mut BTreeMap<String, Offered<'_>>, arrangement: &Arrangement) {
-    let find_volume = |source: &str| arrangement.find_mount(source).map(|mount| mount.volume);
-    // Outer sources come first, so that an entry which exists has all files below it.
-    for (source, inner) in &offered.clone() {
-        let Offered::Files(inner) = inner else { continue };
-        let volume = find_volume(source);
-        for outer in
-            list_outer_paths(source).skip(1).filter(|outer| volume.is_some() && find_volume(outer) == volume)
-        {
-            let (Some(Offered::Files(tree)), Some(path)) =
-                (offered.get_mut(outer), find_inner_path(outer, source))
-            else {
-                continue;
-            };
-            if tree.entries.binary_search_by(|entry| entry.path.as_str().cmp(path)).is_err() {
-                let entries = tree.entries.iter().cloned().chain(move_entries(inner, path));
-                *tree = Arc::new(ProjectListing::from_entries(entries));
-            }
-        }
     }
 }
 
@@ -539,11 +445,14 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
     )))
 }
 
-/// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them
-/// as one directory. Returns the mounts that can have no backups, each with the volume around it.
+/// Copies the backup settings of each directory to the volumes within it, unless these have their own,
+/// because containers see all of them as one directory.
+///
+/// A volume that is used in place cannot have backups. Returns the mounts of such volumes, each with the name
+/// of the volume around it.
 fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) -> Vec<(DirectoryMount, String)> {
     let mut omitted = Vec::new();
-    // The nearest directory comes first.
+    // In reverse order, inner directories come first, so a volume gets the settings of its nearest parent.
     for (name, directory) in arrangement.list_volumes().rev() {
         let Some(backup) = spec.volumes.get(name).and_then(|volume| volume.backup.clone()) else { continue };
         for (_, inner) in arrangement.list_inner(&directory.path) {
@@ -559,23 +468,4 @@ fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) -> Vec<(Di
 
 fn is_global(service: &v1::ServiceSpec) -> bool {
     matches!(service.mode, Some(v1::service_spec::Mode::Global(_) | v1::service_spec::Mode::GlobalJob(_)))
-}
-
-/// Returns only the directories of a tree that has nothing but placeholders. PostgreSQL and others refuse a
-/// new directory that contains a placeholder file.
-fn remove_placeholders(mut tree: ProjectListing) -> ProjectListing {
-    if tree.has_only_placeholders() {
-        tree.entries.retain(|entry| entry.path.is_empty() || entry.kind() == Kind::Directory);
-    }
-    tree
-}
-
-/// Returns the listing of a file or directory within a tree.
-fn select_entries(tree: &ProjectListing, path: &str) -> Option<ProjectListing> {
-    let select = |entry: &ProjectEntry| {
-        Some(ProjectEntry { path: find_inner_path(path, &entry.path)?.to_owned(), ..entry.clone() })
-    };
-    let entries: Vec<ProjectEntry> = tree.entries.iter().filter_map(select).collect();
-    entries.first().filter(|root| root.kind() != Kind::Link)?;
-    Some(ProjectListing { entries, layout: None })
 }

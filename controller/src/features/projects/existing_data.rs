@@ -1,9 +1,11 @@
 //! Prevents a service from starting without its existing data, when a relative mount becomes a volume.
 //!
 //! The files of a Compose project are normally stored with the stack and updated by each `wharf apply`.
-//! *Data* is content for which that is impossible, such as a database or a large directory.
+//! *Data* is content for which that is impossible, such as a database or a large directory. The client sends
+//! an *offer* for each mount, with its *source* (such as `./data`). A project is *relocated* if it was read
+//! from a repository or from the cluster, so that no client has its data.
 //!
-//! * `check_data` plans its one-time upload, or explains why the volume does not get it.
+//! * `check_data` plans the one-time upload of data, or explains why the volume does not get it.
 //! * `check_left_data` detects that a changed path would leave the data behind in an old volume.
 
 use std::path::{Path, PathBuf};
@@ -22,9 +24,17 @@ use wharf_cluster::{
 use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
 
 impl<'a> Staging<'a> {
-    /// Plans the one-time upload of a source's data, unless its volume already has data. Fails if the data
-    /// cannot be uploaded, or if the source was stored with the stack so far and its changes would no longer
-    /// arrive.
+    /// Decides what happens to a source that contains data. The first matching case applies:
+    ///
+    /// 1. The source's files were stored with the stack so far, and their changes would no longer arrive:
+    ///    error.
+    /// 2. The project is relocated: error.
+    /// 3. The volume has data already: nothing is uploaded, and the plan says so.
+    /// 4. The source is only a part of a volume, or a global service needs it on several nodes: error.
+    /// 5. Otherwise, a one-time upload is planned.
+    ///
+    /// `data` is the offer that reports the data. It has the same source as `bind`, but may be that of
+    /// another service.
     pub(super) fn check_data(
         &mut self,
         spec: &v1::StackSpec,
@@ -37,16 +47,24 @@ impl<'a> Staging<'a> {
         let state = self.contents.state;
         let volume = &mount.volume;
         let previous = self.find_previous(&offer.service, &offer.source);
-        let previous = previous.map(|(version, _)| self.versions.read_stored(version)).transpose()?;
-        let had_stored_files = previous.is_some_and(|files| !files.has_only_placeholders());
-        // A node reports a new volume only some seconds after it has put the project's files there.
+        let previous_files =
+            previous.map(|previous| self.versions.read_stored(previous.version)).transpose()?;
+        // Files such as `.gitkeep` do not count.
+        let had_stored_files = previous_files.is_some_and(|files| !files.has_only_placeholders());
+        // The volume counts as having data in three cases:
+        // * A node reports data in it.
+        // * Its nodes have left the cluster.
+        // * It is placed and has had stored files. A node reports these only some seconds after it has
+        //   written them.
         let volume_has_data = state.nodes_with_volume_data(volume).next().is_some()
             || state.volume(volume).is_some_and(|volume| {
                 state.is_volume_lost(volume) || (had_stored_files && has_data(state, volume))
             });
         // Set if only parts of the source are data: the names of these parts.
-        let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
-        if had_stored_files && !(volume_has_data && left_out.is_some()) {
+        let left_out = self.find_partial_tree(data).map(|partial| name_first(partial.data_paths.iter()));
+        // In this case the volume has the data, and the other files are still stored with the stack.
+        let still_gets_changes = volume_has_data && left_out.is_some();
+        if had_stored_files && !still_gets_changes {
             let refusal = refuse_lost_files(data);
             let remedy = if volume_has_data || self.project.is_relocated {
                 ""
@@ -61,21 +79,7 @@ impl<'a> Staging<'a> {
         let OfferedMount { source, reason, .. } = data;
         let cause = if reason.is_empty() { "it contains a database" } else { reason };
         if volume_has_data {
-            let has = format!("{source} has its data in volume {volume}");
-            match left_out {
-                Some(paths) => self.staged.remind(
-                    &offer.service,
-                    format!("{has}. These parts on this machine do not reach it: {paths}"),
-                ),
-                None => {
-                    let text = format!(
-                        "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
-                         this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
-                         all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
-                    );
-                    self.staged.warn(&offer.service, text);
-                }
-            }
+            self.describe_skipped_upload(&offer.service, source, volume, cause, left_out);
             return Ok(());
         }
         let refuse = |remedy: &str| {
@@ -108,6 +112,32 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
+    /// Tells the user that the client's data is not uploaded, because the volume has data already. `left_out`
+    /// names the data if it is only a part of the source.
+    fn describe_skipped_upload(
+        &mut self,
+        service: &str,
+        source: &str,
+        volume: &str,
+        cause: &str,
+        left_out: Option<String>,
+    ) {
+        let has = format!("{source} has its data in volume {volume}");
+        match left_out {
+            Some(paths) => self
+                .staged
+                .remind(service, format!("{has}. These parts on this machine do not reach it: {paths}")),
+            None => {
+                let text = format!(
+                    "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
+                     this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
+                     all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
+                );
+                self.staged.warn(service, text);
+            }
+        }
+    }
+
     /// Tells what happens to the data of a volume that gets files of the project for the first time.
     pub(super) fn describe_first_files(
         &mut self,
@@ -124,7 +154,8 @@ impl<'a> Staging<'a> {
              others stay",
             name_files(source, tree)
         );
-        // The version before has no files, so a rollback leaves the volume as it is.
+        // If the source is mounted already, it has had no files so far. A rollback to that template cannot
+        // restore the files that are replaced now, so the note becomes a warning.
         if self.is_mounted(source) {
             let advice = format!(
                 "A rollback cannot undo that; to keep them, first run: wharf volume snapshot {volume}"
@@ -135,15 +166,20 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Warns if a new directory replaces a directory with data. Fails if both are the same directory on the
-    /// client, and only the Compose file has moved. `stored` is the layout of the previous project.
+    /// Compares each mount with the volumes that have data, but that the new spec no longer mounts.
+    ///
+    /// * It fails if the mount would get a new, empty volume for the same directory of the client. That
+    ///   happens when only the Compose file has moved, so that `./data` has become `../data`.
+    /// * It warns if the mount replaces such a volume, or if it is new and its source has the same last name.
+    ///
+    /// `previous_layout` tells where the project was when it was last applied.
     pub(super) fn check_left_data(
         &mut self,
         spec: &v1::StackSpec,
         past: &PreviousMounts<'_>,
         binds: &[OfferedBind<'a>],
         arrangement: &Arrangement,
-        stored: Option<&ProjectLayout>,
+        previous_layout: Option<&ProjectLayout>,
     ) -> Result<(), Status> {
         let state = self.contents.state;
         let is_mounted =
@@ -155,29 +191,35 @@ impl<'a> Staging<'a> {
         let unmounted = Vec::from_iter(
             unmounted.filter_map(|volume| Some((&*volume.name, &*volume.spec.directory.as_ref()?.path))),
         );
-        let previous_directory = stored.map(locate_project);
+        let previous_directory = previous_layout.map(locate_project);
         for OfferedBind { offer, path, .. } in binds {
             let OfferedMount { service, source, .. } = offer;
             let Some(mount) = arrangement.find_mount(source) else { continue };
-            let is_new = state.volume(&mount.volume).is_none();
-            for (volume, old) in &unmounted {
-                // After `wharf down`, the previous place of the Compose file is unknown.
-                let is_same = match &previous_directory {
-                    Some(directory) => Path::new(path).starts_with(locate_source(directory, old)),
-                    None => remove_dots(source) == remove_dots(old),
+            let is_new_volume = state.volume(&mount.volume).is_none();
+            for (volume, old_source) in &unmounted {
+                let is_same_directory = match &previous_directory {
+                    Some(directory) => Path::new(path).starts_with(locate_source(directory, old_source)),
+                    // After `wharf down`, the previous place of the Compose file is unknown, so compare the
+                    // sources without their `.` and `..`.
+                    None => remove_dots(source) == remove_dots(old_source),
                 };
-                if is_new && is_same && find_inner_path(old, source).is_none() {
+                let is_within_old_source = find_inner_path(old_source, source).is_some();
+                if is_new_volume && is_same_directory && !is_within_old_source {
                     return Err(Status::failed_precondition(format!(
-                        "services.{service}: {source} would lack the data of {old} in volume {volume}, because the Compose file \
+                        "services.{service}: {source} would lack the data of {old_source} in volume {volume}, because the Compose file \
                          has moved; keep a Compose file in the previous directory, which can name the new file in `include`; to \
                          start without this data, remove the stack and the volume; nothing was changed"
                     )));
                 }
-                let is_replaced = matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.volume == *volume);
-                if is_replaced || (is_new && Path::new(source).file_name() == Path::new(old).file_name()) {
+                let previous_kind = past.find_mount(offer).map(|previous| &previous.kind);
+                let is_replaced = matches!(previous_kind, Some(MountKind::Directory(previous)) if previous.volume == *volume);
+                let has_same_name = Path::new(source).file_name() == Path::new(old_source).file_name();
+                if is_replaced || (is_new_volume && has_same_name) {
                     self.staged.warn(
                         service,
-                        format!("{source} does not get the data of {old}, which stays in volume {volume}"),
+                        format!(
+                            "{source} does not get the data of {old_source}, which stays in volume {volume}"
+                        ),
                     );
                 }
             }

@@ -2,6 +2,9 @@
 //! uploading it. This is possible if the client runs on the machine of a node, which `locate` detects by the
 //! kernel's boot id.
 //!
+//! The client first calls `locate`, and writes the resulting node into the *offer* of the mount (its
+//! description in the request). `declare_in_place` then declares a volume that mounts the path on that node.
+//!
 //! The volume of such a directory is a bind mount, so it needs the same permit as any other path of a node.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
@@ -50,6 +53,8 @@ pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Resu
     let nodes = Vec::from_iter(state.nodes().filter(|node| node.description.boot_id == directory.boot_id));
     let [node] = nodes[..] else { return Ok(None) };
     let sessions = require_sessions(&call.core)?;
+    // The agent checks that it sees the same directory as the client. That request needs the name of any
+    // volume of the stack.
     let name = name_volume(&stack, ".");
     let checked = timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name, directory)).await;
     Ok(matches!(checked, Ok(Ok(()))).then(|| node.name.clone()))
@@ -65,8 +70,8 @@ fn is_mounted(state: &State, path: &str) -> bool {
 }
 
 impl<'a> Staging<'a> {
-    /// Gives the directories that are used in place their node and their options. Directories of earlier
-    /// requests keep them, wherever this project comes from.
+    /// Sets the node and the bind options of the volumes that are used in place, in the spec and in the
+    /// `arrangement` (the volumes of the stack's relative mounts).
     pub(super) fn declare_in_place(
         &self,
         spec: &mut v1::StackSpec,
@@ -75,6 +80,7 @@ impl<'a> Staging<'a> {
     ) -> Result<(), Status> {
         let state = self.contents.state;
         let stack = self.contents.stack;
+        // Volumes that are in place already keep their options, wherever the project comes from now.
         for (name, _) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some()) {
             let options = state.volume(name).map(|volume| volume.spec.options.clone()).unwrap_or_default();
             let declared = spec.volumes.entry(name.to_owned()).or_default();
@@ -87,10 +93,12 @@ impl<'a> Staging<'a> {
             }
             declared.options = options;
         }
+        // Then the mounts for which `locate` has found a node in this request.
         for OfferedBind { offer, path, .. } in binds.iter().filter(|bind| !bind.offer.node.is_empty()) {
             let name = name_volume(stack, &offer.source);
-            let is_own = arrangement.find_mount(&offer.source).is_some_and(|mount| mount.volume == name);
-            if is_own && self.can_stay(spec, offer) {
+            let has_own_volume =
+                arrangement.find_mount(&offer.source).is_some_and(|mount| mount.volume == name);
+            if has_own_volume && self.can_stay(spec, offer) {
                 let node = state.node_named(&offer.node).ok_or_else(|| missing_error("node", &offer.node))?;
                 arrangement.set_origin(&offer.source, node.id);
                 let options = [("type", "none"), ("o", "bind"), (DEVICE_OPTION, path.as_str())];
@@ -101,25 +109,29 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether the existing data of a source can be used in place. That is not possible if its volume
-    /// has settings or data already, if a parent directory is mounted too, or if only parts of the source are
-    /// data.
+    /// Returns whether the existing data of a mount can be used in place. That is impossible in these cases:
+    ///
+    /// * Its volume has settings in the Compose file, or has data already.
+    /// * A parent directory is mounted too.
+    /// * Only parts of the directory are data, and the other files are stored with the stack.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let name = name_volume(self.contents.stack, &offer.source);
         let settings = spec.volumes.get(&name).cloned().unwrap_or_default();
+        // `directory` is set by the controller, not by the user.
         let has_settings = v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default();
-        let is_around = |other: &OfferedMount| {
+        let is_parent = |other: &OfferedMount| {
             find_inner_path(&other.source, &offer.source).is_some_and(|rest| !rest.is_empty())
         };
-        if has_settings || self.project.mounts.iter().any(is_around) {
+        if has_settings || self.project.mounts.iter().any(is_parent) {
             return false;
         }
         self.find_partial_tree(offer).is_none()
             && state.volume(&name).is_none_or(|volume| !has_data(state, volume))
     }
 
-    /// Tells the user which directory a service gets.
+    /// Adds a note to the plan that names the path which is used in place. It is a warning the first time,
+    /// when the volume has no node yet.
     pub(super) fn describe_in_place(
         &mut self,
         spec: &v1::StackSpec,

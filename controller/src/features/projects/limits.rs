@@ -1,8 +1,9 @@
-//! Limits the files that nodes keep in memory for a project. Clients know these limits, too, but a user can
-//! write another client.
+//! Limits the files of a Compose project that nodes keep in memory. Clients check these limits too, but a
+//! user can write another client.
 //!
-//! The limits of the state are not enough: they count each chunk once, and a small listing can repeat a chunk
-//! many times.
+//! Files are stored as *chunks*. A *listing* is a tree of files with their chunks, and its id is the
+//! *version* of these files. The limits of the replicated state are not enough: they count each chunk once,
+//! and a small listing can repeat a chunk many times.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -22,49 +23,56 @@ use wharf_proto::{
     v1::{Project, ProjectListing},
 };
 
-/// Largest size of the files of one container with their listings. The mounts of a whole project fit.
-const MAX_CONTAINER_BYTES: u64 = 24 << 20;
-/// Largest number of entries in all mounts of one container, which may mount a directory several times.
-const MAX_CONTAINER_ENTRIES: usize = 4 * MAX_PROJECT_ENTRIES;
+const MOUNT_LIMIT: Size = Size { bytes: MAX_MOUNT_BYTES, entries: MAX_MOUNT_ENTRIES };
+const PROJECT_LIMIT: Size = Size { bytes: MAX_PROJECT_BYTES, entries: MAX_PROJECT_ENTRIES };
+/// Limit for all mounts of one container, with their listings. The mounts of a whole project fit, and a
+/// container may mount a directory several times.
+const CONTAINER_LIMIT: Size = Size { bytes: 24 << 20, entries: 4 * MAX_PROJECT_ENTRIES };
+
+/// Size of a set of files, or a limit for it.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bytes: u64,
+    /// Number of files, directories and links.
+    entries: usize,
+}
 
 fn measure_files(listing: &ProjectListing) -> u64 {
     listing.entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add)
 }
 
-/// Compares a size with a limit. Both are pairs of bytes and number of entries.
-fn check_size(subject: &str, size: (u64, usize), limit: (u64, usize)) -> Result<(), Status> {
-    if size.0 <= limit.0 && size.1 <= limit.1 {
+/// Fails if a size exceeds a limit. `subject` is the beginning of the error message.
+fn check_size(subject: &str, size: Size, limit: Size) -> Result<(), Status> {
+    if size.bytes <= limit.bytes && size.entries <= limit.entries {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
         "{subject} more than {} MiB or {} entries; put large files into an image or a volume",
-        limit.0 >> 20,
-        limit.1
+        limit.bytes >> 20,
+        limit.entries
     )))
 }
 
 /// Checks the files that a request offers for its mounts.
 pub(super) fn check_trees(project: &Project) -> Result<(), Status> {
-    let mut bytes = 0;
-    let mut entries = 0;
+    // A partial tree has a listing, and the paths that this listing leaves out (`data`). These paths have no
+    // content in the request, so only their number is limited.
     for (path, partial) in &project.partial_trees {
-        check_size(
-            &format!("project: the data of {path:.200?} has"),
-            (0, partial.data.len()),
-            (MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES),
-        )?;
+        let size = Size { bytes: 0, entries: partial.data.len() };
+        check_size(&format!("project: the data of {path:.200?} has"), size, MOUNT_LIMIT)?;
         partial.data.iter().try_for_each(|path| check_text("project.partial_trees", path))?;
     }
     let partial =
         project.partial_trees.iter().filter_map(|(path, tree)| Some((path, tree.listing.as_ref()?)));
+    let mut total = Size::default();
     for (path, tree) in project.trees.iter().chain(partial) {
         tree.check()?;
-        let size = (measure_files(tree), tree.entries.len());
-        check_size(&format!("project: {path:.200?} has"), size, (MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES))?;
-        bytes += size.0;
-        entries += size.1;
+        let size = Size { bytes: measure_files(tree), entries: tree.entries.len() };
+        check_size(&format!("project: {path:.200?} has"), size, MOUNT_LIMIT)?;
+        total.bytes += size.bytes;
+        total.entries += size.entries;
     }
-    check_size("project: its mounts have", (bytes, entries), (MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES))
+    check_size("project: its mounts have", total, PROJECT_LIMIT)
 }
 
 /// Checks the files of all services of a stack. `state` must have their listings.
@@ -86,9 +94,10 @@ pub(crate) fn check_service_files(
     check_files(call, state, name, spec, &mut Sizes::new())
 }
 
-/// Cache of the size of each version: its bytes, and its number of files, directories and links.
-type Sizes = BTreeMap<String, (u64, usize)>;
+/// Cache of the size of each version.
+type Sizes = BTreeMap<String, Size>;
 
+/// Checks the files that the container of a service mounts, unless the service has the same versions already.
 fn check_files(
     call: &Call,
     state: &State,
@@ -106,32 +115,32 @@ fn check_files(
     {
         return Ok(());
     }
-    // The state machine checks that, too. But a version could arrive in between, and would not be measured.
+    // The state machine rejects missing versions too. But a version could be uploaded between this check and
+    // the command, and would then be accepted without being measured.
     if container.project_versions().any(|version| state.project_content(&name.stack, version).is_none()) {
         return Err(WriteError::Rejected(reject_missing_files(&name.stack)).into());
     }
     let contents = Contents::new(call.vault.key_for_stored_data(state)?, state, &name.stack);
-    let mut bytes = 0_u64;
-    let mut entries = 0;
+    let mut total = Size::default();
     let mut counted = BTreeSet::new();
     for version in container.project_versions() {
         let size = match sizes.entry(version.to_owned()) {
             Entry::Occupied(known) => *known.get(),
             Entry::Vacant(free) => {
                 let listing = contents.read_listing(version)?;
-                *free.insert((
-                    measure_files(&listing).saturating_add(listing.encoded_len() as u64),
-                    listing.entries.len(),
-                ))
+                *free.insert(Size {
+                    bytes: measure_files(&listing).saturating_add(listing.encoded_len() as u64),
+                    entries: listing.entries.len(),
+                })
             }
         };
-        // Mounts of one version share its files, and each mount has its own directories and links.
+        // Mounts of one version share its files, so the bytes count once. Each mount has its own directories
+        // and links, so the entries count each time.
         if counted.insert(version) {
-            bytes = bytes.saturating_add(size.0);
+            total.bytes = total.bytes.saturating_add(size.bytes);
         }
-        entries += size.1;
-        let limit = (MAX_CONTAINER_BYTES, MAX_CONTAINER_ENTRIES);
-        check_size(&format!("services.{}: its mounts have", name.service), (bytes, entries), limit)?;
+        total.entries += size.entries;
+        check_size(&format!("services.{}: its mounts have", name.service), total, CONTAINER_LIMIT)?;
     }
     Ok(())
 }

@@ -1,9 +1,15 @@
 //! Decides whether a relative bind mount is uploaded as read-only files, or remains a path of the node.
 //!
 //! This applies to the mounts that do not become volumes (see `directories`): read-only mounts, mounts with
-//! `x-wharf-from`, and mounts from before feature level 7. The client's *offer* for a mount suggests a
-//! meaning. Unless the Compose file is explicit, the mount's previous meaning wins, because a node may have
-//! its data.
+//! `x-wharf-from`, and mounts from before feature level 7. The client's *offer* for a mount has its *source*
+//! (such as `./data`), and suggests a `Meaning`:
+//!
+//! * `Project`: upload the files, and mount them read-only.
+//! * `Node`: use the path on the node.
+//! * `Copy`: use the path on the node. If it is missing there, it begins as a copy of the files.
+//!
+//! Unless the Compose file chooses the meaning (`is_chosen`), the mount's previous meaning wins, because a
+//! node may have its data.
 //!
 //! A project is *relocated* if it was read from a repository or from the cluster. Its absolute paths are made
 //! up.
@@ -34,8 +40,8 @@ pub(super) enum Initial<'a> {
     Nothing,
     /// The files of the request.
     Offered,
-    /// The files that the service has already. New files would replace its tasks, and change nothing for
-    /// them.
+    /// The version of initial files that the service has already. A new version would replace the service's
+    /// tasks without any effect, because the path exists on their nodes.
     Kept(&'a str),
 }
 
@@ -65,12 +71,11 @@ impl<'a> PreviousMounts<'a> {
         service.spec.template.container.mounts.iter().find(|mount| mount.target == offer.target)
     }
 
-    /// Returns the path that tasks may have used on nodes for an offer whose source has this absolute path.
+    /// Returns the node path of an offer, if tasks may have used that path before. `path` is the absolute
+    /// path of the offer's source in the request.
     pub(super) fn find_known_path(&self, offer: &OfferedMount, path: &str) -> Option<&'a str> {
-        let previous = self.find_mount(offer).and_then(find_node_path);
-        self.node_paths
-            .get(previous.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path))
-            .copied()
+        let previous_path = self.find_mount(offer).and_then(find_node_path);
+        self.node_paths.get(self.choose_path(offer, previous_path, path)).copied()
     }
 
     /// Returns the paths in which the stack may have data on nodes.
@@ -81,7 +86,7 @@ impl<'a> PreviousMounts<'a> {
         mounted.chain(recorded).filter(|path| self.node_paths.contains(path)).collect()
     }
 
-    /// Decides about a mount whose source has this absolute path.
+    /// Decides about a mount. `path` is the absolute path of its source in the request.
     pub(super) fn decide<'b>(&self, offer: &OfferedMount, path: &'b str) -> Decision<'b>
     where
         'a: 'b,
@@ -90,21 +95,26 @@ impl<'a> PreviousMounts<'a> {
         let container = service.map(|service| &service.spec.template.container);
         let previous =
             container.and_then(|found| found.mounts.iter().find(|mount| mount.target == offer.target));
-        let version = previous.and_then(|mount| match &mount.kind {
+        let uploaded_version = previous.and_then(|mount| match &mount.kind {
             MountKind::Project { source, version } if *source == offer.source => Some(version.as_str()),
             _ => None,
         });
         let previous_path = previous.and_then(find_node_path);
-        let path = previous_path.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path);
-        let is_known = self.node_paths.contains(path);
-        let is_project = offer.meaning() == Meaning::Project;
-        let is_uploaded =
-            if offer.is_chosen { is_project } else { version.is_some() || (is_project && !is_known) };
+        let path = self.choose_path(offer, previous_path, path);
+        let may_have_data = self.node_paths.contains(path);
+        let suggests_upload = offer.meaning() == Meaning::Project;
+        let is_uploaded = if offer.is_chosen {
+            suggests_upload
+        } else {
+            // Uploaded files remain uploaded, and a path that tasks have used remains a path of the node.
+            uploaded_version.is_some() || (suggests_upload && !may_have_data)
+        };
         if is_uploaded {
-            return Decision::Upload { previous: version };
+            return Decision::Upload { previous: uploaded_version };
         }
-        // The mount is a path of the node. Decide on its initial files, and on a note for the plan.
-        let is_unchanged = is_known && previous_path == Some(path);
+        // The mount is a path of the node. Decide on its initial files, and on a note for the plan. An
+        // unchanged mount gets no new initial files, because they would replace its tasks.
+        let is_unchanged = may_have_data && previous_path == Some(path);
         let initial = match container.and_then(|found| found.initial_files.get(&offer.target)) {
             Some(version) if previous_path == Some(path) => Initial::Kept(version),
             _ if offer.meaning() == Meaning::Copy && !is_unchanged => Initial::Offered,
@@ -123,8 +133,23 @@ impl<'a> PreviousMounts<'a> {
         Decision::KeepOnNode { path, initial, note }
     }
 
-    /// Returns whether the node path `previous` belongs to the offered source, although the project has
-    /// switched between a local directory and a repository since, which has changed its absolute paths.
+    /// Returns the absolute path for an offer: the path in the request, or the mount's previous path if
+    /// `is_same_place`.
+    fn choose_path<'p>(
+        &self,
+        offer: &OfferedMount,
+        previous: Option<&'p str>,
+        requested: &'p str,
+    ) -> &'p str {
+        match previous {
+            Some(previous) if self.is_same_place(previous, offer) => previous,
+            _ => requested,
+        }
+    }
+
+    /// Returns whether the node path `previous` belongs to the offered source, and differs only because the
+    /// project has switched between a local directory and a repository. For example, `./data` was
+    /// `/home/a/shop/data`, and is now `/var/lib/wharf/projects/shop/data`.
     fn is_same_place(&self, previous: &str, offer: &OfferedMount) -> bool {
         let previous = Path::new(previous);
         let has_moved = match self.relocated_root {
@@ -146,9 +171,12 @@ fn find_node_path(mount: &Mount) -> Option<&str> {
     if let MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
 }
 
-/// Returns whether nodes have rejected all tasks of a service, as they do if a user has forgotten a file of
-/// the project. Adding the file then mends the service. Stacks of older versions have no project, and keep
-/// their meaning in any case.
+/// Returns whether no task of a service has started, and nodes have rejected at least one. That happens if a
+/// user has forgotten a file of the project. The service's paths then do not count as used, so that adding
+/// the file repairs the service.
+///
+/// It is false for a stack without a stored project, which an older version of Wharf has applied. The mounts
+/// of such a stack keep their meaning in any case.
 fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
     let states = || state.tasks_of(service.id).map(|task| task.status.state);
     state.project_version(&service.name.stack).is_some()
@@ -161,7 +189,7 @@ fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) ->
     let start = format!("{source} is the path {path} of the node");
     let remedy = "for the project's files, set x-wharf-from: project";
     Some(match (offer.meaning(), initial) {
-        // The user has said so.
+        // An offer without a reason comes from `x-wharf-from: node`, so the user needs no note.
         (Meaning::Node, _) if reason.is_empty() => return None,
         (_, Initial::Offered) => format!(
             "{start}, because {reason}. A node that lacks it gets a copy of the project's files, but no later changes; {remedy}"

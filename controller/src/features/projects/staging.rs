@@ -7,6 +7,9 @@
 //! 2. gives the files of each mount, and the whole project, a *version*: the id of their listing,
 //! 3. collects the listings and chunks that the cluster lacks, and notes for the plan.
 //!
+//! *Data* is content that cannot be stored with the stack, such as a database. A *source* is the relative
+//! path of a mount, such as `./data`. A *directory* is the volume of a writable source.
+//!
 //! Nothing is stored yet. The client uploads the missing chunks, and `store_listings` runs when the stack is
 //! applied. `Staging` holds the working data of these steps; other modules add methods to it.
 
@@ -64,10 +67,11 @@ pub struct StagedProject {
     stack: String,
     /// Version of the whole project; `None` if the request has none, or the cluster cannot store it.
     version: Option<Arc<str>>,
+    /// Listings and chunks that the cluster lacks.
     new: NewContents,
-    /// Notes for services that change.
+    /// Notes that the plan shows only if their service changes.
     notes: Vec<PlannedNote>,
-    /// Notes that every plan has.
+    /// Notes and warnings that the plan shows even if their service stays as it is.
     reminders: Vec<PlannedNote>,
     /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
     pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
@@ -80,7 +84,7 @@ impl StagedProject {
     pub(crate) fn take(call: &Call, state: &State, spec: Option<&mut v1::StackSpec>) -> Result<Self, Status> {
         let Some(spec) = spec else { return Ok(StagedProject::default()) };
         let Some(project) = spec.project.take() else { return Ok(StagedProject::default()) };
-        // Later errors could tell what the stack contains.
+        // Check the permission first, because the errors below could reveal what the stack contains.
         call.rights().check_creation(&spec.name).map_err(refuse)?;
         check_name("name", &spec.name)?;
         check_project(&project)?;
@@ -92,8 +96,9 @@ impl StagedProject {
         }
         let key = match call.vault.key_for_new_data(state) {
             Ok(key) => key,
-            // A new cluster has its key in a moment. One that has lost it can still apply stacks without
-            // files.
+            // A cluster that has lost its encryption key can still apply stacks without relative mounts, but
+            // does not store their project. A new cluster (with an empty vault) gets the error instead,
+            // because it will have its key in a moment.
             Err(_)
                 if project.mounts.is_empty()
                     && state.cluster().is_some_and(|info| !info.vault.is_empty()) =>
@@ -117,12 +122,15 @@ impl StagedProject {
         now: Timestamp,
     ) -> Result<Self, Status> {
         let staged = StagedProject { stack: contents.stack.to_owned(), ..StagedProject::default() };
-        let mut staging = Staging::new(staged, contents, project, now.0 / 1000);
+        let now_seconds = now.0 / 1000;
+        let mut staging = Staging::new(staged, contents, project, now_seconds);
         staging.add_project(spec)?;
         Ok(StagedProject { new: staging.versions.new, ..staging.staged })
     }
 
-    /// Below feature level 6, the cluster cannot store files, so all mounts remain paths of the nodes.
+    /// Below feature level 6, the cluster cannot store files, so all mounts remain paths of the nodes. Adds a
+    /// note for each mount whose files would be uploaded. Fails if the Compose file asks for that explicitly
+    /// (`is_chosen`).
     fn leave_mounts(&mut self, state: &State, project: &v1::Project) -> Result<(), Status> {
         for offer in project.mounts.iter().filter(|offer| offer.meaning() == Meaning::Project) {
             if offer.is_chosen {
@@ -137,7 +145,7 @@ impl StagedProject {
         Ok(())
     }
 
-    /// Makes a converted spec name this project.
+    /// Writes the version of this project into the spec that will be proposed.
     pub fn set_version(&self, spec: &mut StackSpec) {
         if let Some(version) = &self.version {
             spec.project = version.to_string();
@@ -200,29 +208,17 @@ impl StagedProject {
         plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
         plan.notes.extend(self.reminders);
         for (service, upload) in self.uploads.into_values() {
-            let placed = state
-                .volume(&upload.volume)
-                .and_then(|volume| volume.nodes.keys().find_map(|node| state.node(*node)));
-            let planned =
-                plan.placements.iter().find(|task| task.service == service).map(|task| task.node.clone());
-            // Without tasks, such as for a job with a schedule, any node will do.
-            let is_unplaced =
-                plan.unplaced.iter().any(|failure| failure.service == service && !failure.is_wait());
-            let any = state
-                .nodes()
-                .find(|node| !is_unplaced && node.is_schedulable() && node.description.has_directories);
-            let node = placed.map(|node| node.name.clone()).or(planned).or(any.map(|node| node.name.clone()));
+            let node = choose_upload_node(state, plan, &service, &upload.volume);
             plan.uploads.push(PlannedUpload { node: node.unwrap_or_default(), ..upload });
         }
     }
 
     /// Fails if the stack would start without the existing data of a mount.
     pub(crate) fn check_uploads(&self) -> Result<(), Status> {
-        self.uploads.iter().next().map_or(Ok(()), |(source, (service, _))| {
-            Err(Status::failed_precondition(format!(
-                "{service}: {source} has data that no node has yet; to upload it, run wharf apply on the machine with it"
-            )))
-        })
+        let Some((source, (service, _))) = self.uploads.first_key_value() else { return Ok(()) };
+        Err(Status::failed_precondition(format!(
+            "{service}: {source} has data that no node has yet; to upload it, run wharf apply on the machine with it"
+        )))
     }
 
     pub(super) fn name_service(&self, service: &str) -> String {
@@ -233,7 +229,7 @@ impl StagedProject {
         self.notes.push(PlannedNote { service: self.name_service(&offer.service), text, is_warning: false });
     }
 
-    /// Adds a note that the plan has also if the service stays as it is.
+    /// Adds a note that the plan shows even if the service stays as it is.
     pub(super) fn remind(&mut self, service: &str, text: String) {
         self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: false });
     }
@@ -246,6 +242,30 @@ impl StagedProject {
         let service = self.name_service(service);
         self.differences.entry(service).or_default().extend_from_slice(lines);
     }
+}
+
+/// Returns the name of the node to which the client uploads the existing data of a volume.
+fn choose_upload_node(
+    state: &State,
+    plan: &PlanStackResponse,
+    service: &str,
+    volume: &str,
+) -> Option<String> {
+    if let Some(volume) = state.volume(volume)
+        && let Some(node) = volume.nodes.keys().find_map(|node| state.node(*node))
+    {
+        return Some(node.name.clone());
+    }
+    if let Some(task) = plan.placements.iter().find(|task| task.service == service) {
+        return Some(task.node.clone());
+    }
+    // No node fits the service's tasks. Tasks that only wait for another service do not count.
+    if plan.unplaced.iter().any(|failure| failure.service == service && !failure.is_wait()) {
+        return None;
+    }
+    // The service has no task to place yet, like a job with a schedule, so any node will do.
+    let node = state.nodes().find(|node| node.is_schedulable() && node.description.has_directories)?;
+    Some(node.name.clone())
 }
 
 fn check_project(project: &v1::Project) -> Result<(), Status> {
@@ -268,11 +288,28 @@ fn check_project(project: &v1::Project) -> Result<(), Status> {
 /// Bind mount of a request that its project offers.
 pub(super) struct OfferedBind<'a> {
     pub(super) offer: &'a OfferedMount,
-    /// Absolute path, on the client's machine or where the project pretends to be.
+    /// Absolute path on the client's machine. It is made up if the project was read from a repository or from
+    /// the cluster.
     pub(super) path: String,
     pub(super) is_writable: bool,
     /// True if mounts propagate, which only makes sense for a path of the node.
     pub(super) propagates: bool,
+}
+
+/// Files that a service has now for a source.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PreviousFiles<'a> {
+    /// Empty if the source has no files.
+    pub(super) version: &'a str,
+    /// Id that is shared by the versions that replace each other in a directory.
+    pub(super) lineage: &'a str,
+}
+
+/// Offered files of a source, without its data.
+pub(super) struct PartialFiles<'a> {
+    pub(super) listing: &'a ProjectListing,
+    /// Sorted paths that the listing leaves out, because they are data.
+    pub(super) data_paths: &'a [String],
 }
 
 /// Project while its mounts are decided.
@@ -281,12 +318,13 @@ pub(super) struct Staging<'a> {
     pub(super) contents: &'a Contents<'a>,
     pub(super) project: &'a v1::Project,
     pub(super) versions: Versions<'a>,
-    /// Paths of the offered files that mounts use.
+    /// Paths of the offered files that mounts use. These files become part of the stored project.
     pub(super) mounted: BTreeSet<&'a str>,
-    /// Initial files that services have already, by path. They stay part of the stored project.
+    /// Versions of the initial files that services have already, by path. These are the files with which a
+    /// path of a node begins if it is missing. They stay part of the stored project.
     kept: BTreeMap<&'a str, String>,
-    /// Versions and lineages of the files that the stack's services have now, by source and service.
-    previous: BTreeMap<&'a str, BTreeMap<&'a str, (&'a str, &'a str)>>,
+    /// Files that the stack's services have now, by source and service.
+    previous: BTreeMap<&'a str, BTreeMap<&'a str, PreviousFiles<'a>>>,
 }
 
 /// Returns the container of a service in a request.
@@ -299,13 +337,16 @@ pub(super) fn find_container<'a>(
 
 impl<'a> Staging<'a> {
     fn new(staged: StagedProject, contents: &'a Contents<'a>, project: &'a v1::Project, now: u64) -> Self {
-        let mut previous: BTreeMap<&str, BTreeMap<&str, (&str, &str)>> = BTreeMap::new();
+        let mut previous: BTreeMap<&str, BTreeMap<&str, PreviousFiles<'_>>> = BTreeMap::new();
         for service in contents.state.services_of(contents.stack) {
             for mount in &service.spec.template.container.mounts {
                 let (source, files) = match &mount.kind {
-                    MountKind::Project { source, version } => (source, (version.as_str(), version.as_str())),
+                    // Read-only files have no lineage yet, so it begins with their version.
+                    MountKind::Project { source, version } => {
+                        (source, PreviousFiles { version, lineage: version })
+                    }
                     MountKind::Directory(mount) => {
-                        (&mount.source, (mount.version.as_str(), mount.lineage.as_str()))
+                        (&mount.source, PreviousFiles { version: &mount.version, lineage: &mount.lineage })
                     }
                     MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => continue,
                 };
@@ -324,16 +365,18 @@ impl<'a> Staging<'a> {
         }
     }
 
+    /// Replaces the offered mounts in the spec, and gives the whole project a version.
     fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
         let project = self.project;
         let contents = self.contents;
         let mut client_listing = project.listing.clone().unwrap_or_default();
-        let root = if project.is_relocated {
+        // A relocated project was read from a repository or from the cluster, and has a made-up root.
+        let relocated_root = if project.is_relocated {
             client_listing.layout.as_ref().map(|layout| layout.root.clone())
         } else {
             None
         };
-        let past = PreviousMounts::new(contents.state, contents.stack, root.as_deref());
+        let past = PreviousMounts::new(contents.state, contents.stack, relocated_root.as_deref());
         let binds = project.mounts.iter().filter_map(|offer| {
             let mounts = &find_container(spec, &offer.service)?.mounts;
             let mount = mounts.iter().find(|mount| mount.target == offer.target)?;
@@ -343,17 +386,30 @@ impl<'a> Staging<'a> {
         });
         let binds: Vec<OfferedBind<'a>> = binds.collect();
         let has_directories = self.add_mounts(spec, &past, binds)?;
-        client_listing.layout.iter_mut().for_each(|layout| layout.has_directories = has_directories);
+        if let Some(layout) = &mut client_listing.layout {
+            layout.has_directories = has_directories;
+        }
+        let whole = self.build_project_listing(client_listing)?;
+        self.staged.version = Some(self.versions.add_listing(&whole)?);
+        Ok(())
+    }
 
-        // Build the listing of the whole project. Of entries with the same path, the first wins. The client's
-        // directories come last, because the listing of a mount has the real mode of its directory.
+    /// Returns the listing of the whole project: the files that the client has read to load it
+    /// (`client_listing`), and the files of its mounts.
+    fn build_project_listing(&mut self, client_listing: ProjectListing) -> Result<ProjectListing, Status> {
+        let project = self.project;
+        // Of several entries with the same path, `from_entries` keeps the first. The client's directories are
+        // split off and appended last, because only the listing of a mount has the real mode of its
+        // directory.
         let mut entries: Vec<ProjectEntry> = client_listing.entries.iter().map(remove_details).collect();
         entries.sort_by_key(|entry| entry.kind() == Kind::Directory);
         let directories = entries.split_off(entries.partition_point(|entry| entry.kind() != Kind::Directory));
         for path in &self.mounted {
             let partial = || project.partial_trees.get(*path)?.listing.as_ref();
             let tree = project.trees.get(*path).or_else(partial);
-            entries.extend(tree.into_iter().flat_map(|tree| move_entries(tree, path)));
+            if let Some(tree) = tree {
+                entries.extend(move_entries(tree, path));
+            }
         }
         for (path, version) in std::mem::take(&mut self.kept) {
             entries.extend(move_entries(&*self.versions.read_stored(&version)?, path));
@@ -363,8 +419,7 @@ impl<'a> Staging<'a> {
             ..ProjectListing::from_entries(entries.into_iter().chain(directories))
         };
         whole.check()?;
-        self.staged.version = Some(self.versions.add_listing(&whole)?);
-        Ok(())
+        Ok(whole)
     }
 
     /// Makes a mount that is not a directory of the stack a path of the node, or read-only files.
@@ -384,8 +439,10 @@ impl<'a> Staging<'a> {
         match past.decide(offer, &bind.path) {
             Decision::Upload { previous } => {
                 let tree = self.use_tree(offer)?;
-                // A new service gets the same times as the others.
-                let base = previous.or_else(|| Some(self.find_previous(&offer.service, &offer.source)?.0));
+                // A new service builds on the version of another service with this source, so that their
+                // files have the same modification times.
+                let base =
+                    previous.or_else(|| Some(self.find_previous(&offer.service, &offer.source)?.version));
                 let version = self.versions.add_files(&offer.source, tree, &[], base)?;
                 if previous.is_some() {
                     self.staged.add_differences(&offer.service, &version.changes);
@@ -405,6 +462,7 @@ impl<'a> Staging<'a> {
                 if let Some(mount::Kind::Bind(bind)) = &mut mount.kind {
                     path.clone_into(&mut bind.source);
                 }
+                // A node that lacks the path creates it with these initial files.
                 let version = match initial {
                     Initial::Nothing => None,
                     Initial::Offered => {
@@ -412,11 +470,15 @@ impl<'a> Staging<'a> {
                         Some(self.versions.add_files(&offer.source, tree, &[], None)?.id.clone())
                     }
                     Initial::Kept(version) => {
-                        self.kept.extend(offer.path.as_deref().map(|path| (path, version.to_owned())));
+                        if let Some(path) = offer.path.as_deref() {
+                            self.kept.insert(path, version.to_owned());
+                        }
                         Some(version.to_owned())
                     }
                 };
-                container.initial_files.extend(version.map(|version| (offer.target.clone(), version)));
+                if let Some(version) = version {
+                    container.initial_files.insert(offer.target.clone(), version);
+                }
                 if let Some(note) = note {
                     self.staged.add_note(offer, note);
                 }
@@ -425,12 +487,12 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Returns the version and the lineage of the files that a service has for a source, or else another
+    /// Returns the files that a service has now for a source. If it has none, returns those of another
     /// service of the stack.
-    pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<(&'a str, &'a str)> {
+    pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<PreviousFiles<'a>> {
         let services = self.previous.get(source)?;
-        let mut all = services.get(service).into_iter().chain(services.values());
-        all.find(|(version, _)| !version.is_empty()).copied()
+        let mut candidates = services.get(service).into_iter().chain(services.values());
+        candidates.find(|files| !files.version.is_empty()).copied()
     }
 
     /// Returns whether a service of the stack has this source now, with or without files.
@@ -443,13 +505,10 @@ impl<'a> Staging<'a> {
         self.project.trees.get(offer.path.as_deref()?)
     }
 
-    /// Returns the files that a mount has beside its data, and the paths of the data.
-    pub(super) fn find_partial_tree(
-        &self,
-        offer: &OfferedMount,
-    ) -> Option<(&'a ProjectListing, &'a [String])> {
+    /// Returns the other files of a mount, if only parts of its source are data.
+    pub(super) fn find_partial_tree(&self, offer: &OfferedMount) -> Option<PartialFiles<'a>> {
         let partial = self.project.partial_trees.get(offer.path.as_deref()?)?;
-        Some((partial.listing.as_ref()?, &partial.data))
+        Some(PartialFiles { listing: partial.listing.as_ref()?, data_paths: &partial.data })
     }
 
     /// Returns the offered files of a mount that needs them, and adds them to the stored project.
@@ -478,8 +537,9 @@ pub(super) fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectE
         .collect()
 }
 
-/// Returns a source with the names of its first files.
+/// Returns a source with the names of its first files, such as `./conf (a.yml, b.yml)`.
 pub(super) fn name_files(source: &str, tree: &ProjectListing) -> String {
+    // The first entry is the source itself.
     let files = tree.entries.iter().skip(1).filter(|entry| entry.kind() != Kind::Directory);
     match name_first(files.map(|entry| &entry.path)) {
         names if names.is_empty() => source.to_owned(),

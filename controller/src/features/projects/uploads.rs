@@ -27,7 +27,8 @@ use wharf_proto::{
 /// Longest wait for the first request.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts an upload. The returned stream has its result, and the upload ends when that is dropped.
+/// Starts an upload. The first request names the stack, the mount's relative path (`source`) and the node
+/// that the plan has chosen. The returned stream yields the result, and dropping it cancels the upload.
 pub(super) async fn start(
     call: &Call,
     mut requests: Streaming<UploadDirectoryRequest>,
@@ -48,6 +49,7 @@ pub(super) async fn start(
     if let Some(volume) = state.volume(&name) {
         Subject::Volume(&name).check_change(&state, call.rights()).map_err(refuse)?;
         let is_usable = volume.spec.directory.is_some() && !volume.removing;
+        // The volume mounts an existing path of a node (its origin), or is placed on another node.
         let is_placed_otherwise = || volume.find_origin().is_some() || volume.is_directory_elsewhere(node.id);
         let has_data = || state.nodes_with_volume_data(&name).next().is_some();
         if !is_usable || is_placed_otherwise() || has_data() {
@@ -57,7 +59,8 @@ pub(super) async fn start(
         }
     } else {
         let directory = Some((&DirectorySpec { path: source, ..DirectorySpec::default() }).into());
-        // The label names the owner until the stack declares the volume.
+        // The stack declares the volume only when it is applied, after this upload. Until then, a label names
+        // the owner.
         let labels = [(STACK_LABEL.to_owned(), stack.clone())].into();
         let spec =
             convert_volume_spec(v1::VolumeSpec { labels, options, directory, ..v1::VolumeSpec::default() })?;

@@ -1,9 +1,12 @@
-//! Assigns versions to the files that a client offers for its mounts.
+//! Assigns versions to the files that a client offers for the relative mounts of a Compose project.
 //!
-//! A version is the id of a *listing* (a tree of files with their chunks). A new version replaces the
-//! service's tasks, so files that differ only in owners and times keep their previous version. `Versions`
-//! also collects the listings and chunks that the cluster lacks, and caches comparisons, because many
-//! services can mount one source.
+//! A *listing* is a sorted tree of files, each with the digests of its *chunks* (the pieces of its content).
+//! A *version* is the id of a listing. A *source* is the relative path of a mount, such as `./conf`. *Data*
+//! are paths within a source that the client leaves out of the listing, such as a database.
+//!
+//! A new version replaces the service's tasks, so files that differ only in owners and modification times
+//! keep their previous version. `Versions` also collects the listings and chunks that the cluster lacks, and
+//! caches comparisons, because many services can mount one source.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -32,11 +35,11 @@ pub(super) struct NewContents {
 /// Version of offered files, compared with the previous one.
 pub(super) struct Version {
     pub(super) id: String,
-    /// Lines for the plan.
+    /// Lines for the plan, such as `./conf/a.yml: changed`.
     pub(super) changes: Vec<String>,
     /// True if the previous version has a file that this one lacks.
     pub(super) has_removals: bool,
-    /// True if such a file is only left out, because it counts as data now.
+    /// True if one of these missing files was not deleted, but is left out because it counts as data now.
     pub(super) has_new_data: bool,
 }
 
@@ -48,9 +51,18 @@ pub(super) struct Versions<'a> {
     pub(super) new: NewContents,
     /// Listings of the cluster that were decrypted, by version.
     stored: BTreeMap<String, Arc<ProjectListing>>,
-    /// Cached results of `add_files`, by source, number of entries, and previous version. The number is part
-    /// of the key because a source can be offered with and without its placeholder files.
-    compared: BTreeMap<(String, usize, Option<String>), Arc<Version>>,
+    /// Cached results of `add_files`.
+    compared: BTreeMap<ComparisonKey, Arc<Version>>,
+}
+
+/// Identifies the arguments of `add_files` within one request.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ComparisonKey {
+    source: String,
+    /// A source can be offered with and without files such as `.gitkeep`. The number tells these listings
+    /// apart.
+    entry_count: usize,
+    previous_version: Option<String>,
 }
 
 impl<'a> Versions<'a> {
@@ -64,59 +76,75 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Returns the version of a source's files. It is `previous` if they differ at most in their owners and
-    /// times. `data` are the paths that `tree` leaves out.
+    /// Returns the version of a source's files (`tree`). If they differ from the version `previous` at most
+    /// in their owners and times, that version is kept.
     pub(super) fn add_files(
         &mut self,
         source: &str,
         tree: &ProjectListing,
-        data: &[String],
+        data_paths: &[String],
         previous: Option<&str>,
     ) -> Result<Arc<Version>, Status> {
-        let key = (source.to_owned(), tree.entries.len(), previous.map(str::to_owned));
+        let key = ComparisonKey {
+            source: source.to_owned(),
+            entry_count: tree.entries.len(),
+            previous_version: previous.map(str::to_owned),
+        };
         if let Some(known) = self.compared.get(&key) {
             return Ok(known.clone());
         }
-        let before = previous.map(|version| self.read_stored(version)).transpose()?.unwrap_or_default();
-        let version = match previous {
-            Some(previous) if has_same_files(&before, tree) => Version {
-                id: previous.to_owned(),
-                changes: Vec::new(),
-                has_removals: false,
-                has_new_data: false,
-            },
-            _ => {
-                // Below feature level 7, listings have no times. Older controllers would otherwise compute
-                // another version for the same files.
-                let listing = if self.contents.state.level() < Level::SEVENTH {
-                    ProjectListing {
-                        entries: tree.entries.iter().map(remove_details).collect(),
-                        layout: None,
-                    }
-                } else {
-                    add_times(&before, tree, self.now)
-                };
-                listing.check()?;
-                let is_removed = |entry: &&ProjectEntry| {
-                    entry.kind() != Kind::Directory && find_entry(tree, &entry.path).is_none()
-                };
-                let removed = || before.entries.iter().filter(is_removed);
-                Version {
-                    id: self.add_listing(&listing)?.to_string(),
-                    changes: if previous.is_some() {
-                        describe_changes(source, &before, tree, data)
-                    } else {
-                        Vec::new()
-                    },
-                    has_removals: removed().next().is_some(),
-                    has_new_data: removed().any(|entry| is_within_data(&entry.path, data)),
-                }
-            }
-        };
+        let version = self.choose_version(source, tree, data_paths, previous)?;
         Ok(self.compared.entry(key).or_insert(Arc::new(version)).clone())
     }
 
-    /// Returns the version of a listing, and records what the cluster lacks of it.
+    /// Does the work of `add_files`, without the cache.
+    fn choose_version(
+        &mut self,
+        source: &str,
+        tree: &ProjectListing,
+        data_paths: &[String],
+        previous: Option<&str>,
+    ) -> Result<Version, Status> {
+        let without_changes =
+            |id| Version { id, changes: Vec::new(), has_removals: false, has_new_data: false };
+        let Some(previous) = previous else {
+            // The first version has nothing to be compared with.
+            return Ok(without_changes(self.add_new_version(&ProjectListing::default(), tree)?));
+        };
+        let before = self.read_stored(previous)?;
+        if has_same_files(&before, tree) {
+            return Ok(without_changes(previous.to_owned()));
+        }
+        let is_removed = |entry: &&ProjectEntry| {
+            entry.kind() != Kind::Directory && find_entry(tree, &entry.path).is_none()
+        };
+        let removed_files = || before.entries.iter().filter(is_removed);
+        Ok(Version {
+            id: self.add_new_version(&before, tree)?,
+            changes: describe_changes(source, &before, tree, data_paths),
+            has_removals: removed_files().next().is_some(),
+            has_new_data: removed_files().any(|entry| is_within_data(&entry.path, data_paths)),
+        })
+    }
+
+    /// Builds the listing that is stored for the files `tree`, which replace the files `before`. Returns its
+    /// version.
+    fn add_new_version(&mut self, before: &ProjectListing, tree: &ProjectListing) -> Result<String, Status> {
+        let entries = if self.contents.state.level() < Level::SEVENTH {
+            // Older controllers store no owners and times. All controllers must compute the same version for
+            // the same files, so leave them out here too.
+            tree.entries.iter().map(remove_details).collect()
+        } else {
+            add_times(before, tree, self.now)
+        };
+        // Only the listing of a whole project has a layout, which tells how the project was loaded.
+        let listing = ProjectListing { entries, layout: None };
+        listing.check()?;
+        Ok(self.add_listing(&listing)?.to_string())
+    }
+
+    /// Returns the version of a listing. If the cluster lacks that version, records the encrypted listing and
+    /// its missing chunks in `new`.
     pub(super) fn add_listing(&mut self, listing: &ProjectListing) -> Result<Arc<str>, Status> {
         let contents = self.contents;
         let encoded = listing.encode_to_vec();
@@ -124,26 +152,31 @@ impl<'a> Versions<'a> {
         if contents.state.project_content(contents.stack, &version).is_some() {
             return Ok(version);
         }
-        let mut parts = Vec::new();
+        let mut chunk_ids = Vec::new();
         for (digest, size) in listing.chunks() {
             let id = contents.name_chunk(digest);
             let size = size as u64;
             match contents.state.project_content(contents.stack, &id) {
-                None => drop(self.new.chunks.insert(digest.to_owned(), (id.clone(), size))),
-                // The sizes limit what nodes have to store.
+                None => {
+                    self.new.chunks.insert(digest.to_owned(), (id.clone(), size));
+                }
+                // The size limits are checked against the sizes in the listing, so a client must not
+                // understate them.
                 Some(known) if known.size != size => {
                     return Err(Status::invalid_argument("project: a file has another size than its chunks"));
                 }
                 Some(_) => {}
             }
-            parts.push(id);
+            chunk_ids.push(id);
         }
-        parts.sort();
-        parts.dedup();
-        self.new.listings.insert(version.clone(), contents.seal(&version, &encoded, parts)?);
+        chunk_ids.sort();
+        chunk_ids.dedup();
+        let encrypted = contents.seal(&version, &encoded, chunk_ids)?;
+        self.new.listings.insert(version.clone(), encrypted);
         Ok(version)
     }
 
+    /// Returns the decrypted listing of a version that the cluster has.
     pub(super) fn read_stored(&mut self, version: &str) -> Result<Arc<ProjectListing>, Status> {
         Ok(match self.stored.entry(version.to_owned()) {
             Entry::Occupied(known) => known.get().clone(),
@@ -177,46 +210,69 @@ pub(super) fn has_same_files(first: &ProjectListing, second: &ProjectListing) ->
         && first.entries.iter().zip(&second.entries).all(|(a, b)| is_same_file(a, b))
 }
 
-/// Returns `tree` with the time at which each file has got its content, so that all nodes give it the same.
-fn add_times(before: &ProjectListing, tree: &ProjectListing, now: u64) -> ProjectListing {
+/// Returns the entries of `tree` with modification times. The controller chooses these times, so that a file
+/// has the same time on all nodes.
+fn add_times(before: &ProjectListing, tree: &ProjectListing, now: u64) -> Vec<ProjectEntry> {
     let entries = tree.entries.iter().map(|entry| {
         let old = find_entry(before, &entry.path);
-        let modified = match old {
-            _ if entry.kind() != Kind::File => 0,
-            Some(old) if old.modified > 0 && has_same_content(old, entry) => old.modified,
-            // Servers detect changes by whole seconds, so the new time must be at least a second later.
-            _ => now.max(old.map_or(0, |old| old.modified.saturating_add(1))),
-        };
-        // A checkout has no owners.
-        ProjectEntry { modified, owner: entry.owner.or(old.and_then(|old| old.owner)), ..entry.clone() }
+        let modified = choose_time(entry, old, now);
+        // Files from a Git checkout have no owners, so they keep their previous owners.
+        let owner = entry.owner.or(old.and_then(|old| old.owner));
+        ProjectEntry { modified, owner, ..entry.clone() }
     });
-    ProjectListing { entries: entries.collect(), layout: None }
+    entries.collect()
 }
 
-/// Returns a line for each entry below the root that differs.
+/// Returns the time at which the cluster has first received the content of a file. 0 means that an entry has
+/// no time.
+fn choose_time(entry: &ProjectEntry, old: Option<&ProjectEntry>, now: u64) -> u64 {
+    if entry.kind() != Kind::File {
+        return 0;
+    }
+    match old {
+        Some(old) if old.modified > 0 && has_same_content(old, entry) => old.modified,
+        // Servers compare times in whole seconds to detect a change, so the new time must be at least a
+        // second later.
+        Some(old) => now.max(old.modified.saturating_add(1)),
+        None => now,
+    }
+}
+
+/// Entries of one path in two listings.
+#[derive(Default)]
+struct EntryPair<'a> {
+    before: Option<&'a ProjectEntry>,
+    after: Option<&'a ProjectEntry>,
+}
+
+/// Returns a line for each entry that differs, up to `MAX_NAMED_CHANGES`. Data is ignored.
 fn describe_changes(
     source: &str,
     before: &ProjectListing,
     after: &ProjectListing,
-    data: &[String],
+    data_paths: &[String],
 ) -> Vec<String> {
-    let mut pairs: BTreeMap<&str, [Option<&ProjectEntry>; 2]> = BTreeMap::new();
-    for (side, listing) in [before, after].into_iter().enumerate() {
-        for entry in listing.entries.iter().skip(1).filter(|entry| !is_within_data(&entry.path, data)) {
-            pairs.entry(&entry.path).or_default()[side] = Some(entry);
-        }
+    let is_compared = |entry: &&ProjectEntry| !is_within_data(&entry.path, data_paths);
+    let mut pairs: BTreeMap<&str, EntryPair<'_>> = BTreeMap::new();
+    // The first entry of a listing is the source itself, and is skipped.
+    for entry in before.entries.iter().skip(1).filter(is_compared) {
+        pairs.entry(&entry.path).or_default().before = Some(entry);
     }
-    let lines = pairs.into_iter().filter_map(|(path, pair)| match pair {
-        [None, _] => Some(format!("{source}/{path}: added")),
-        [_, None] => Some(format!("{source}/{path}: removed")),
-        [Some(before), Some(after)] if is_same_file(before, after) => None,
-        [Some(before), Some(after)] if has_same_content(before, after) => {
+    for entry in after.entries.iter().skip(1).filter(is_compared) {
+        pairs.entry(&entry.path).or_default().after = Some(entry);
+    }
+    let lines = pairs.into_iter().filter_map(|(path, pair)| match (pair.before, pair.after) {
+        (None, _) => Some(format!("{source}/{path}: added")),
+        (_, None) => Some(format!("{source}/{path}: removed")),
+        (Some(before), Some(after)) if is_same_file(before, after) => None,
+        (Some(before), Some(after)) if has_same_content(before, after) => {
             Some(format!("{source}/{path}: mode {:o} -> {:o}", before.mode, after.mode))
         }
-        [Some(_), Some(_)] => Some(format!("{source}/{path}: changed")),
+        (Some(_), Some(_)) => Some(format!("{source}/{path}: changed")),
     });
     let mut lines: Vec<String> = lines.collect();
-    let more = lines.split_off(lines.len().min(MAX_NAMED_CHANGES)).len();
+    let more = lines.len().saturating_sub(MAX_NAMED_CHANGES);
+    lines.truncate(MAX_NAMED_CHANGES);
     if more > 0 {
         lines.push(format!("{source}: {more} more changed"));
     }
