@@ -41,8 +41,8 @@ impl Feature for Hooks {
     }
 }
 
-/// Held from reading a site's certificate or the proxies' settings until their change is applied. Commands
-/// replace whole records, so concurrent changes would undo each other.
+/// Lock that is held from reading a stored certificate or the proxies' settings until their change is
+/// applied. Commands replace whole records, so concurrent changes would undo each other.
 #[derive(Default)]
 struct RecordLock(tokio::sync::Mutex<()>);
 

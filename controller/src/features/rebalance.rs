@@ -36,7 +36,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
     let mut rebalancer = Rebalancer::default();
     let mut pause = INTERVAL;
     loop {
-        sleep(std::mem::replace(&mut pause, INTERVAL)).await;
+        sleep(pause).await;
+        pause = INTERVAL;
         let state = core.published.state();
         let now = core.proposer.now();
         if !rebalancer.is_due(&state, now) {
@@ -45,6 +46,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
         let started = Instant::now();
         let copy = state.clone();
         let reports = sessions.extension::<Reported>().read_balance_reports();
+        // The decision may run on another thread, so the rebalancer is moved there and back. `None` means
+        // that it has panicked.
         let decide = move || {
             let command = rebalancer.decide(&copy, &reports, now);
             (rebalancer, command)
@@ -58,7 +61,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
         let Some(command) = command else { continue };
         let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
         match core.proposer.propose_audited(None, command, Some(Box::new(entry))).await {
-            // The state has changed during the decision.
+            // A rejection means that the state has changed during the decision. The next decision sees that
+            // change.
             Ok(_) | Err(WriteError::Rejected(_)) => {}
             // If this controller no longer leads, the other loops notice that.
             Err(error) => tracing::warn!(%error, "cannot start a move of the rebalancing"),

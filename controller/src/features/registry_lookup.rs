@@ -32,8 +32,8 @@ use wharf_proto::v1::{
     node_images_reply::Reply, node_images_request::What, open_stream, stream_data::Data,
 };
 
-/// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, also for
-/// a node's attempt.
+/// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, and a
+/// node's attempt must fit into that time too.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time for one attempt to get a digest for an image update.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Largest number of nodes that are tried for an image update.
 const MAX_NODES: usize = 3;
 
-/// Person who has chosen the name of an image.
+/// Role of the person who has chosen the name of an image. It decides which registries the leader may call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NamedBy {
     Admin,
@@ -62,7 +62,7 @@ impl Extension<Sessions> for LeaderRegistries {
 
 impl Default for LeaderRegistries {
     fn default() -> Self {
-        // Nodes repeat a request that has failed here.
+        // One attempt is enough, because nodes repeat a request that has failed here.
         LeaderRegistries(RegistryClient::new(RegistryOptions { attempts: 1, ..RegistryOptions::default() }))
     }
 }
@@ -78,7 +78,12 @@ impl LeaderRegistries {
         resolved.inspect_err(|error| tracing::debug!(image, "the leader has no digest: {error:#}")).ok()
     }
 
-    /// Returns the reply that an agent would send.
+    /// Asks the registry from the leader, and returns the reply that an agent would send. The request asks
+    /// for one of:
+    ///
+    /// * the variants of the image for some platforms, if `platforms` is set;
+    /// * the tags within a range of versions, if `versions` is set;
+    /// * the digest of the image.
     async fn probe(&self, core: &Core, request: &ProbeImage, named_by: NamedBy) -> Result<Reply> {
         let name = self.prepare(core, &request.name, named_by)?;
         if !request.platforms.is_empty() {
@@ -131,6 +136,7 @@ fn read_settings(core: &Core, state: &State) -> RegistrySettings {
         let password = String::from_utf8_lossy(&login.password).into_owned();
         (login.registry, Credentials { username: login.user, password })
     });
+    // `reaches` tells for each registry how it is reached.
     let plain_http = cluster.reaches.iter().filter(|registry| registry.plain_http);
     let mirrored = cluster.reaches.iter().filter(|registry| !registry.mirrors.is_empty());
     let moved = cluster.reaches.iter().filter(|registry| !registry.address.is_empty());
@@ -144,8 +150,8 @@ fn read_settings(core: &Core, state: &State) -> RegistrySettings {
     }
 }
 
-/// Returns the trusted nodes that can ask a registry, the best first. Nodes with a task of `service` have its
-/// login anyway.
+/// Returns the trusted nodes that are ready to ask a registry. Nodes with a task of `service` come first,
+/// because they have the login for its registry anyway.
 pub(crate) fn choose_nodes(state: &State, service: Option<&Service>) -> Vec<NodeId> {
     let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
     let with_tasks: BTreeSet<NodeId> =
@@ -166,6 +172,7 @@ pub(crate) async fn probe(
 ) -> Result<NodeImagesReply> {
     let limit = if request.versions.is_empty() { DIGEST_TIMEOUT } else { TAGS_TIMEOUT };
     let template = service.templates.get(&service.template_version);
+    // Only non-admin users are recorded as authors.
     let has_author = service.spec.author.is_some() || template.is_some_and(|found| found.author.is_some());
     let named_by = if has_author { NamedBy::User } else { NamedBy::Admin };
     let own_error =
@@ -181,13 +188,15 @@ pub(crate) async fn probe(
     for node in nodes {
         match limit_time(limit, ask_node(sessions, node, What::Probe(request.clone()))).await {
             Ok(reply) => return Ok(reply),
-            Err(error) => first_error = first_error.or(Some(error)),
+            Err(error) if first_error.is_none() => first_error = Some(error),
+            Err(_) => {}
         }
     }
     Err(first_error.unwrap_or_else(|| anyhow!("{own_error}; no trusted node is ready to ask the registry")))
 }
 
-/// Fails unless a registry answers the leader or a trusted node. A refusal is an answer.
+/// Fails unless a registry answers the leader or a trusted node. An answer that denies access counts too,
+/// because it shows that the registry is up.
 pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str) -> Result<()> {
     let name = format!("{host}/{PROBED_REPOSITORY}");
     let ask_from_leader = async {
@@ -203,7 +212,8 @@ pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str)
         return Err(own_error);
     };
     let probe = What::Probe(ProbeImage { name, ..ProbeImage::default() });
-    // A node repeats its request, so the leader's error says more than this timeout.
+    // If the node fails too, return the leader's error. A node retries its request, so its error is usually
+    // just this timeout.
     limit_time(CHECK_TIMEOUT, ask_node(sessions, node, probe)).await.map(drop).map_err(|_| own_error)
 }
 

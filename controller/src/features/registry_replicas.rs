@@ -23,6 +23,7 @@ use wharf_cluster::{
 
 /// Reports of one term, by registry.
 pub(crate) struct RegistryReports {
+    /// Start of the term.
     started: Instant,
     reports: Mutex<BTreeMap<String, ReplicaReports>>,
 }
@@ -33,18 +34,20 @@ impl Extension<Sessions> for RegistryReports {
     }
 }
 
-/// Records the report of a replica, and returns the roles. The answer acts as a lease for the primary, so it
-/// must come from a linearizable read or a commit.
+/// Records the report of a replica, and returns the roles. Returns `None` if the registry cannot have roles.
+/// The answer acts as a lease for the primary, so it must come from a linearizable read or a commit.
 pub(crate) async fn handle_report(
     core: &Core,
     host: String,
     report: &ReplicaReport,
 ) -> Result<Option<RegistryRoles>, Status> {
     let state = core.read_latest().await?.state;
-    // A replica must not be able to redirect the pulls from a foreign registry.
-    let registry =
-        state.registry(&host).filter(|known| known.roles.is_some() || is_own_registry(&state, &host));
-    let Some(registry) = registry else { return Ok(None) };
+    let Some(registry) = state.registry(&host) else { return Ok(None) };
+    // The roles tell nodes where to pull from. So only the cluster's own registries can get roles, or a
+    // replica could redirect the pulls from a foreign registry.
+    if registry.roles.is_none() && !is_own_registry(&state, &host) {
+        return Ok(None);
+    }
     // Roles exist from feature level 7 on.
     if state.level() < Level::SEVENTH {
         return Ok(None);

@@ -35,8 +35,8 @@ use wharf_cluster::{
 use wharf_proto::v1::{LoadQuery, LoadReport, agent_message::Message};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a round with commands. It is short, because a service that has woken may depend on one that
-/// sleeps.
+/// Pause after a round with commands. It is short, because a service that has woken may depend on another
+/// sleeping service, which the next round wakes.
 const NEXT_ROUND: Duration = Duration::from_millis(10);
 /// Time after which a report expires. An empty report is valid as long as its session, so that an idle node
 /// need not repeat it.
@@ -90,6 +90,7 @@ impl ReportedLoads {
         // Only proxies count requests, so counts from other nodes cannot be real and are dropped.
         let has_proxy = state.node(session.node).is_some_and(|node| runs_proxy(state, node));
         report.services.truncate(if has_proxy { MAX_ENTRIES } else { 0 });
+        // A request for a sleeping service starts the next round at once.
         let mut services =
             report.services.iter().filter_map(|traffic| state.service(ServiceId(traffic.service)));
         let is_wake_due = services.any(|service| service.spec.is_asleep());
@@ -107,8 +108,10 @@ impl ReportedLoads {
         }
     }
 
-    /// Adds up the reports that are not too old.
+    /// Adds up the reports of all nodes, and drops the reports that have expired.
     fn collect(&self, state: &State, routing: &Routing, query: &LoadQuery) -> Loads {
+        // Only services with a route have traffic. Each of them gets an entry, even if no node reports
+        // requests.
         let routed = query.counted.iter().filter(|id| routing.table.services.contains_key(*id));
         let mut loads = Loads::default();
         loads.traffic.extend(routed.map(|id| (ServiceId(*id), Traffic::default())));
@@ -119,8 +122,8 @@ impl ReportedLoads {
         });
         for (node, NodeReport { report, .. }) in &*reports {
             // A node is trusted only about its own tasks.
-            let is_own = |id: u64| state.task(TaskId(id)).is_some_and(|task| task.node == Some(*node));
-            for load in report.tasks.iter().filter(|load| is_own(load.task)) {
+            let runs_on_node = |id: u64| state.task(TaskId(id)).is_some_and(|task| task.node == Some(*node));
+            for load in report.tasks.iter().filter(|load| runs_on_node(load.task)) {
                 loads
                     .tasks
                     .insert(TaskId(load.task), TaskLoad { nano_cpus: load.nano_cpus, memory: load.memory });
@@ -132,6 +135,7 @@ impl ReportedLoads {
                 }
             }
         }
+        // The sums are complete only if every node with a proxy has reported that it counts requests.
         loads.has_all_traffic = loads.traffic.is_empty()
             || list_proxy_nodes(state, routing)
                 .all(|node| reports.get(&node).is_some_and(|known| known.report.counts_requests));
@@ -160,6 +164,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
     loop {
         let state = core.published.state();
         let query = create_query(&state);
+        // Publish the query to the agents' sessions. They are woken only if it has changed.
         sessions.load_query.send_if_modified(|last| std::mem::replace(last, query.clone()) != query);
         let mut loads = if query == LoadQuery::default() {
             Loads::default()
@@ -171,7 +176,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
         let commands = scaler.decide(&state, &loads, core.proposer.now());
         drop(state);
         if commands.is_empty() {
-            // The next round is due after a timeout too.
+            // Wait for the interval, or until a sleeping service has to be woken.
             let _ = tokio::time::timeout(INTERVAL, reported.wake_due.notified()).await;
         } else {
             core.proposer.propose_all(commands).await?;

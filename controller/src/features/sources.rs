@@ -48,7 +48,7 @@ use wharf_cluster::{
     command::{DeploymentStep, SourceChange},
     event::Event,
     ids::Timestamp,
-    model::{AuditEntry, DeploymentState, Source},
+    model::{AuditEntry, DeploymentState, Source, SourceStack},
     sources::judge_trial,
     state::State,
 };
@@ -84,7 +84,9 @@ impl Feature for Hooks {
 pub(crate) struct SourceWork {
     /// Directory for checkouts. They last for one attempt.
     directory: PathBuf,
+    /// Channels with which callers request a poll, by source.
     signals: Mutex<BTreeMap<Arc<str>, Arc<polls::Signals>>>,
+    /// Global limits for all sources together.
     polls: Semaphore,
     downloads: Semaphore,
     shares: shares::Shares,
@@ -105,8 +107,10 @@ impl Extension<Core> for SourceWork {
     }
 }
 
-/// Reason why an attempt has not succeeded. Everybody who may see the stack reads the first line of the text.
-/// Further lines can quote files and the output of builds.
+/// Reason why an attempt to poll a repository or to deploy a commit has failed.
+///
+/// Everybody who may see the stack can read the first line of the text. So quotes from files and from the
+/// output of builds belong in the further lines.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
     /// A retry of the same commit may succeed.
@@ -170,15 +174,23 @@ fn find_rights(state: &State, source: &Source, stack: &str) -> Result<Rights, At
     )))
 }
 
-/// Proposes a change. `audited` is the action, the stacks and the detail of its entry in the audit log, if it
-/// changes stacks.
+/// Content of an entry in the audit log.
+struct AuditedAction {
+    action: &'static str,
+    /// Name of the stack, or several names with commas between them.
+    stack: String,
+    detail: String,
+}
+
+/// Proposes a change of a source. A change that affects stacks is `audited` in the name of the source's
+/// author.
 async fn propose(
     core: &Core,
     source: &Source,
     change: SourceChange,
-    audited: Option<(&str, String, String)>,
+    audited: Option<AuditedAction>,
 ) -> Result<(), WriteError> {
-    let entry = audited.map(|(action, stack, detail)| {
+    let entry = audited.map(|AuditedAction { action, stack, detail }| {
         let detail = format!("source {}: {detail}", source.name);
         let entry = AuditEntry { stack: stack.clone(), detail, ..AuditEntry::new(action, stack) };
         Box::new(audit::attribute(entry, &source.author.name, Ipv4Addr::UNSPECIFIED.into()))
@@ -186,50 +198,65 @@ async fn propose(
     core.proposer.propose_audited(None, change.into(), entry).await.map(drop)
 }
 
-/// Polls the repositories, prepares their commits and judges these, while this controller leads.
+/// Tokio tasks of the loop. Dropping a handle aborts its task.
+#[derive(Default)]
+struct Workers {
+    /// By the name of the source.
+    polls: BTreeMap<Arc<str>, AbortOnDropHandle<()>>,
+    /// By deployment number.
+    preparations: BTreeMap<u64, AbortOnDropHandle<()>>,
+}
+
+impl Workers {
+    /// Starts the tasks that the state needs, including those that have ended early. Aborts all others, which
+    /// ends the download or build of a superseded deployment.
+    fn reconcile(&mut self, core: &Arc<Core>, state: &State) {
+        // Tasks that are still needed move back to `self`. The others are aborted when `earlier` is dropped.
+        let mut earlier = std::mem::take(self);
+        for source in state.sources() {
+            let poll = match earlier.polls.remove(&source.name) {
+                Some(task) if !task.is_finished() => task,
+                _ => AbortOnDropHandle::new(tokio::spawn(polls::poll(core.clone(), source.name.clone()))),
+            };
+            self.polls.insert(source.name.clone(), poll);
+            for (name, stack) in &source.stacks {
+                let Some(number) = stack.find_preparation().map(|deployment| deployment.number) else {
+                    continue;
+                };
+                let preparation = match earlier.preparations.remove(&number) {
+                    Some(task) if !task.is_finished() => task,
+                    _ => AbortOnDropHandle::new(tokio::spawn(deployment::prepare(
+                        core.clone(),
+                        name.clone(),
+                        number,
+                    ))),
+                };
+                self.preparations.insert(number, preparation);
+            }
+        }
+    }
+}
+
+/// Polls the repositories, prepares their commits and ends their trials, while this controller leads.
 async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     let mut changes = core
         .published
         .subscribe_to(|event| matches!(event, Event::SourceRecorded { .. } | Event::SourceRemoved { .. }));
     let leading_since = core.proposer.now();
-    let mut polls: BTreeMap<Arc<str>, AbortOnDropHandle<()>> = BTreeMap::new();
-    // By deployment number. The task of a superseded deployment is aborted, which ends its download or build.
-    let mut preparations: BTreeMap<u64, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut workers = Workers::default();
     loop {
         let state = core.published.state();
+        // Forget the signals of removed sources, once their polling tasks are gone.
         core.extension::<SourceWork>()
             .signals
             .lock()
-            .retain(|name, _| polls.contains_key(name) || state.source(name).is_some());
-        // Tasks that are still needed move to the new maps. The others are aborted when the old maps are
-        // dropped.
-        let mut earlier_polls = std::mem::take(&mut polls);
-        let mut earlier_preparations = std::mem::take(&mut preparations);
-        let mut has_trials = false;
-        for source in state.sources() {
-            let start =
-                || AbortOnDropHandle::new(tokio::spawn(polls::poll(core.clone(), source.name.clone())));
-            let running = earlier_polls.remove(&source.name).filter(|task| !task.is_finished());
-            polls.insert(source.name.clone(), running.unwrap_or_else(start));
-            for (name, stack) in &source.stacks {
-                has_trials |= stack.trial.is_some();
-                let Some(number) = stack.find_preparation().map(|deployment| deployment.number) else {
-                    continue;
-                };
-                let start = || {
-                    AbortOnDropHandle::new(tokio::spawn(deployment::prepare(
-                        core.clone(),
-                        name.clone(),
-                        number,
-                    )))
-                };
-                let running = earlier_preparations.remove(&number).filter(|task| !task.is_finished());
-                preparations.insert(number, running.unwrap_or_else(start));
-            }
-        }
-        drop((earlier_polls, earlier_preparations));
+            .retain(|name, _| workers.polls.contains_key(name) || state.source(name).is_some());
+        workers.reconcile(&core, &state);
+        let has_trials =
+            state.sources().any(|source| source.stacks.values().any(|stack| stack.trial.is_some()));
         end_trials(&core, &state, leading_since).await;
         drop(state);
+        // A verdict depends on tasks and on time, not on changes of the source, so trials are polled.
         tokio::select! {
             change = changes.next() => drop(change.ok_or(ProposeError::Stopped)?),
             () = tokio::time::sleep(VERDICT_INTERVAL), if has_trials => {}
@@ -244,13 +271,7 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
     for source in state.sources() {
         for (name, stack) in &source.stacks {
             let Some(change) = judge_trial(state, source, name, now, leading_since) else { continue };
-            let is_rollback = matches!(
-                &change,
-                SourceChange::Advance { step, .. } if matches!(**step, DeploymentStep::Fail { returns_from: Some(_), .. })
-            );
-            let failed = if is_rollback { stack.find_in_state(DeploymentState::Deploying) } else { None };
-            let audited =
-                failed.map(|failed| ("source.roll-back", name.to_string(), failed.commit.describe()));
+            let audited = describe_rollback(name, stack, &change);
             let core = core.clone();
             let source = source.clone();
             proposals.spawn(async move { propose(&core, &source, change, audited).await });
@@ -262,4 +283,17 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
             tracing::debug!(%error, "cannot record the result of a deployment");
         }
     }
+}
+
+/// Returns the audit entry for a verdict that rolls the stack back. Other verdicts do not change the stack.
+fn describe_rollback(name: &str, stack: &SourceStack, verdict: &SourceChange) -> Option<AuditedAction> {
+    let SourceChange::Advance { step, .. } = verdict else { return None };
+    // A failure with `returns_from` returns the stack to its previous state.
+    let DeploymentStep::Fail { returns_from: Some(_), .. } = **step else { return None };
+    let failed = stack.find_in_state(DeploymentState::Deploying)?;
+    Some(AuditedAction {
+        action: "source.roll-back",
+        stack: name.to_owned(),
+        detail: failed.commit.describe(),
+    })
 }

@@ -37,9 +37,10 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest duration of a request for a certificate, without the delay for name servers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
-/// Limits of the interval between questions about a renewal, and the interval after a failure. RFC 9773
-/// suggests them.
-const QUESTION_INTERVALS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
+/// Limits of the interval at which the CA is asked when to renew a certificate. RFC 9773 suggests them.
+const MIN_QUESTION_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_QUESTION_INTERVAL: Duration = Duration::from_secs(86_400);
+/// Interval after a question that has brought no advice. RFC 9773 suggests it too.
 const INTERVAL_WITHOUT_ADVICE: Duration = Duration::from_secs(6 * 3600);
 
 /// Limits of the time of a renewal, in thousandths of the certificate's validity.
@@ -53,12 +54,22 @@ pub(super) struct AcmeClient {
     accounts: Accounts,
 }
 
-/// Guard with the id of a challenge's answer. Dropping it removes the answer from the proxies.
-struct PublishedAnswer<'a>(&'a Sessions, u64);
+/// Result of asking the CA when to renew a certificate.
+pub(super) struct RenewalAdvice {
+    /// Time for the renewal; `None` if the CA has given no usable advice.
+    pub(super) due: Option<Timestamp>,
+    pub(super) ask_again_after: Duration,
+}
+
+/// Guard that removes a challenge's answer from the proxies when it is dropped.
+struct PublishedAnswer<'a> {
+    sessions: &'a Sessions,
+    id: u64,
+}
 
 impl Drop for PublishedAnswer<'_> {
     fn drop(&mut self) {
-        self.0.with_dispatcher(|dispatcher, _, _| dispatcher.remove_challenge(self.1));
+        self.sessions.with_dispatcher(|dispatcher, _, _| dispatcher.remove_challenge(self.id));
     }
 }
 
@@ -87,13 +98,14 @@ impl AcmeClient {
         }
         let result =
             result.unwrap_or_else(|_| Err("the authority has not answered in time".to_owned().into()));
-        if result.as_ref().is_err_and(|failure| failure.pause.is_none()) {
-            // The authority may have lost the account.
+        if result.as_ref().is_err_and(|failure| !failure.is_busy()) {
+            // The CA may have lost the account, so the next request opens it again.
             self.accounts.forget().await;
         }
         result
     }
 
+    /// Takes an order from its creation to the certificate. `dns` is set for the challenge DNS-01.
     async fn complete_order(
         &self,
         settings: &AcmeSettings,
@@ -129,21 +141,27 @@ impl AcmeClient {
                     self.publish(create_tls_answer(name, &proof).map_err(|error| error.to_string())?).await,
                 ),
             }
-            // An authority that checks quickly reports a failure in this answer already.
-            requested = requested.and(challenge.set_ready().await);
+            // A CA that validates quickly reports a failure in this response already. Keep the first error,
+            // and explain it below like any other failed validation.
+            let result = challenge.set_ready().await;
+            if requested.is_ok() {
+                requested = result;
+            }
         }
         // Wait for the validation.
-        let status = match requested {
+        let validation = match requested {
             Ok(()) => order.poll_ready(&POLLING).await,
             Err(error) => Err(error),
         };
-        let status = match status.map_err(Failure::from) {
-            Err(failure) if failure.pause.is_some() => return Err(failure),
-            status => status,
+        let validation = match validation.map_err(Failure::from) {
+            // A busy CA has not rejected the answer. Pass on the pause that it asks for.
+            Err(failure) if failure.is_busy() => return Err(failure),
+            other => other,
         };
         drop(answers);
-        if !matches!(status, Ok(OrderStatus::Ready)) {
-            let cause = find_failed_check(&mut order).await.or(status.err().map(|failure| failure.problem));
+        if !matches!(validation, Ok(OrderStatus::Ready)) {
+            let cause =
+                find_failed_check(&mut order).await.or(validation.err().map(|failure| failure.problem));
             let hint = match kind {
                 ChallengeKind::Http => format!("check that {name} leads to a node, and that port 80 is open"),
                 ChallengeKind::TlsAlpn => {
@@ -166,8 +184,8 @@ impl AcmeClient {
             .map_err(|status| status.message().to_owned().into())
     }
 
-    /// Creates an order. If possible, it names the certificate that it replaces, which frees it from the
-    /// authority's limits.
+    /// Creates an order. If the same CA has issued the current certificate, the order names that certificate
+    /// as the one that it replaces, which exempts it from the CA's rate limits.
     async fn create_order(
         &self,
         account: &Account,
@@ -189,23 +207,21 @@ impl AcmeClient {
                 .await
                 .map_err(Failure::from)
             {
-                Err(failure) if failure.pause.is_none() => {}
+                // The CA refuses the replacement, so fall back to an ordinary order.
+                Err(failure) if !failure.is_busy() => {}
                 result => return result,
             }
         }
         Ok(account.new_order(&NewOrder::new(&identifiers)).await?)
     }
 
-    /// Waits until all proxies have an answer, because the authority may ask any of them.
+    /// Sends an answer to the proxies. Waits up to `PROXY_TIMEOUT` until all of them have it, because the CA
+    /// may ask any of them.
     async fn publish(&self, answer: Challenge) -> PublishedAnswer<'_> {
-        let published = PublishedAnswer(
-            &self.sessions,
-            self.sessions.with_dispatcher(|dispatcher, _, _| dispatcher.add_challenge(answer)),
-        );
+        let id = self.sessions.with_dispatcher(|dispatcher, _, _| dispatcher.add_challenge(answer));
+        let published = PublishedAnswer { sessions: &self.sessions, id };
         let deadline = Instant::now() + PROXY_TIMEOUT;
-        while !self
-            .sessions
-            .with_dispatcher(|dispatcher, state, _| dispatcher.is_challenge_ready(state, published.1))
+        while !self.sessions.with_dispatcher(|dispatcher, state, _| dispatcher.is_challenge_ready(state, id))
             && Instant::now() < deadline
         {
             sleep(Duration::from_millis(50)).await;
@@ -213,12 +229,8 @@ impl AcmeClient {
         published
     }
 
-    /// Returns a time in the window that the authority suggests for a renewal, and the time until the next
-    /// question.
-    pub(super) async fn ask_about_renewal(
-        &self,
-        issued: &IssuedCertificate,
-    ) -> (Option<Timestamp>, Duration) {
+    /// Asks the CA when to renew a certificate, and chooses a time within the window that it suggests.
+    pub(super) async fn ask_about_renewal(&self, issued: &IssuedCertificate) -> RenewalAdvice {
         let settings = self.core.published.state().proxy_settings().acme.clone();
         let ask = async {
             let account = self.accounts.open(&self.core, &settings).await.ok()?;
@@ -227,25 +239,30 @@ impl AcmeClient {
                 |time: time::OffsetDateTime| u64::try_from(time.unix_timestamp()).ok()?.checked_mul(1000);
             let start = to_millis(advice.suggested_window.start)?;
             let end = to_millis(advice.suggested_window.end)?;
-            // The fingerprint is random, but gives the same time with each question.
-            let offset = u64::from_str_radix(issued.fingerprint.get(..16)?, 16)
-                .ok()?
-                .checked_rem(end.checked_sub(start)?)?;
-            let (_, validity, _) = read_leaf(&issued.chain).ok()?;
+            // Choose a random point of the window. The fingerprint serves as the random number, so that each
+            // question results in the same time.
+            let random = u64::from_str_radix(issued.fingerprint.get(..16)?, 16).ok()?;
+            let window_length = end.checked_sub(start)?;
+            let offset = random.checked_rem(window_length)?;
+            let validity = read_leaf(&issued.chain).ok()?.validity;
             // Wrong advice must neither cause a stream of requests, nor let the certificate expire.
             let earliest = validity.find_time_after(EARLIEST_RENEWAL);
             let latest = validity.find_time_after(LATEST_RENEWAL);
             let due = Timestamp(start + offset).clamp(earliest, latest);
             let due = due.max(self.core.proposer.real_time().plus(MIN_RENEWAL_DELAY));
-            Some((Some(due), delay.clamp(QUESTION_INTERVALS.0, QUESTION_INTERVALS.1)))
+            Some(RenewalAdvice {
+                due: Some(due),
+                ask_again_after: delay.clamp(MIN_QUESTION_INTERVAL, MAX_QUESTION_INTERVAL),
+            })
         };
-        ask.await.unwrap_or((None, INTERVAL_WITHOUT_ADVICE))
+        ask.await.unwrap_or(RenewalAdvice { due: None, ask_again_after: INTERVAL_WITHOUT_ADVICE })
     }
 }
 
+/// Returns the id by which RFC 9773 names a certificate.
 fn identify(issued: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
-    let (leaf, ..) = read_leaf(&issued.chain).ok()?;
-    CertificateIdentifier::try_from(&leaf).ok().map(CertificateIdentifier::into_owned)
+    let leaf = read_leaf(&issued.chain).ok()?;
+    CertificateIdentifier::try_from(&leaf.der).ok().map(CertificateIdentifier::into_owned)
 }
 
 /// Creates the certificate of TLS-ALPN-01 (RFC 8737).
@@ -257,6 +274,7 @@ fn create_tls_answer(name: &str, proof: &KeyAuthorization) -> Result<Challenge, 
     Ok(Challenge::Tls(Certificate {
         id: proof.dns_value(),
         names: vec![name.to_owned()],
+        // These two fields only choose among the regular certificates of a name.
         rank: 0,
         expires: 0,
         chain,

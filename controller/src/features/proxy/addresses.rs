@@ -42,8 +42,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// First and longest delay after a check that has not ended with the wanted records.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Shortest time between two repeated checks of any names. It leaves most of Cloudflare's rate limit to
-/// changes.
+/// Shortest time between two repeated checks, across all names. Most of Cloudflare's rate limit thus remains
+/// for the names that have changed.
 const REPEAT_SPACING: Duration = Duration::from_secs(2);
 /// Largest number of names that are checked at the same time.
 const MAX_CHECKS: usize = 16;
@@ -57,8 +57,9 @@ type Goal = Result<BTreeSet<IpAddr>, RecordStatus>;
 struct Check {
     host: ManagedHost,
     goal: Goal,
-    /// Delay before it is repeated, if it has failed.
+    /// Current delay of the backoff; `None` if the check has succeeded.
     retry_delay: Option<Duration>,
+    /// Time at which the check is repeated.
     due: Instant,
 }
 
@@ -69,6 +70,7 @@ struct Keeper {
     settings: AcmeSettings,
     client: Option<DnsClient>,
     checks: BTreeMap<String, Check>,
+    /// Earliest time of the next repeated check; see `REPEAT_SPACING`.
     next_repeat: Option<Instant>,
     /// End of the pause that the provider has asked for.
     pause_end: Option<Instant>,
@@ -119,7 +121,7 @@ async fn forget_other_domains(core: &Core, state: &State) -> Result<(), WriteErr
     let domains = &state.proxy_settings().record_domains;
     let commands: Vec<Command> = (state.all_host_records())
         .filter(|(host, _)| find_domain(domains, host).is_none())
-        .map(|(host, _)| store(host, None))
+        .map(|(host, _)| create_store_command(host, None))
         .collect();
     if !commands.is_empty() {
         core.proposer.propose_all(commands).await?;
@@ -127,7 +129,9 @@ async fn forget_other_domains(core: &Core, state: &State) -> Result<(), WriteErr
     Ok(())
 }
 
-fn store(host: &str, records: Option<HostRecords>) -> Command {
+/// Returns the command that stores the records of a name in the state. With `None`, the state forgets the
+/// name.
+fn create_store_command(host: &str, records: Option<HostRecords>) -> Command {
     Command::StoreProxyRecord {
         record: ProxyRecord::Addresses { host: host.into(), records: records.map(Arc::new) },
     }
@@ -138,8 +142,8 @@ fn list_stored_addresses(state: &State, host: &ManagedHost) -> BTreeSet<IpAddr> 
 }
 
 impl Keeper {
-    /// Returns the names for which something has changed, or else the name whose repeated check is most
-    /// overdue.
+    /// Returns the names whose route or wanted addresses have changed. If there are none, returns at most one
+    /// name: the one whose repeated check is most overdue.
     fn select_due(
         &mut self,
         state: &State,
@@ -162,6 +166,7 @@ impl Keeper {
         Vec::from_iter(overdue.map(|check| check.host.clone()))
     }
 
+    /// Checks the names concurrently, schedules their next checks, and stores the results that have changed.
     async fn check_hosts(
         &mut self,
         core: &Core,
@@ -181,29 +186,30 @@ impl Keeper {
         for (host, result) in hosts.into_iter().zip(results) {
             let addresses = list_stored_addresses(state, &host);
             let goal = nodes.choose(&addresses);
-            let records = result.unwrap_or_else(|error| {
-                if let Some(RateLimit(pause)) = error.downcast_ref::<RateLimit>() {
-                    self.pause_end = Some(Instant::now() + *pause);
+            let records = match result {
+                Ok(records) => records,
+                Err(error) => {
+                    if let Some(RateLimit(pause)) = error.downcast_ref::<RateLimit>() {
+                        self.pause_end = Some(Instant::now() + *pause);
+                    }
+                    let reason = format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect();
+                    Some(HostRecords { addresses, status: RecordStatus::Failed(reason) })
                 }
-                let reason = format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect();
-                Some(HostRecords { addresses, status: RecordStatus::Failed(reason) })
-            });
+            };
+            // A name is settled if the leader has nothing left to do for it.
             let is_settled = records.as_ref().is_none_or(|records| records.status.is_settled());
             if host.takes_over && is_settled {
                 taken_over.insert(host.name.clone());
             }
             if records.as_ref() != state.host_records(&host.name) {
-                commands.push(store(&host.name, records));
+                commands.push(create_store_command(&host.name, records));
             }
-            let last_delay = self.checks.get(&host.name).and_then(|check| check.retry_delay);
-            let retry_delay = (!is_settled)
-                .then(|| last_delay.map_or(MIN_RETRY_DELAY, |last| (last * 2).min(MAX_RETRY_DELAY)));
-            let due = Instant::now() + retry_delay.unwrap_or(RECHECK_INTERVAL);
-            self.checks.insert(host.name.clone(), Check { host, goal, retry_delay, due });
+            self.schedule_next_check(host, goal, is_settled);
         }
+        // The settings are read and written back below, so no other change of them may come in between.
         let _changing = core.extension::<RecordLock>().0.lock().await;
-        // The permission to take over a name from another owner is used only once. Otherwise, two clusters
-        // would take the name from each other for ever.
+        // An admin can permit replacing the records of another owner (`takeovers`). Remove each permission
+        // once it was used. Otherwise, two clusters would take the name from each other for ever.
         if !taken_over.is_empty() {
             let mut settings = core.published.state().proxy_settings().clone();
             settings.takeovers = &settings.takeovers - &taken_over;
@@ -213,6 +219,18 @@ impl Keeper {
             core.proposer.propose_all(commands).await?;
         }
         Ok(())
+    }
+
+    /// Records a finished check. It is repeated after `RECHECK_INTERVAL` if the name is settled, and
+    /// otherwise with backoff.
+    fn schedule_next_check(&mut self, host: ManagedHost, goal: Goal, is_settled: bool) {
+        let retry_delay = match self.checks.get(&host.name).and_then(|check| check.retry_delay) {
+            _ if is_settled => None,
+            Some(last_delay) => Some((last_delay * 2).min(MAX_RETRY_DELAY)),
+            None => Some(MIN_RETRY_DELAY),
+        };
+        let due = Instant::now() + retry_delay.unwrap_or(RECHECK_INTERVAL);
+        self.checks.insert(host.name.clone(), Check { host, goal, retry_delay, due });
     }
 
     async fn open_client(&mut self, core: &Core) -> Result<&DnsClient> {
@@ -227,18 +245,21 @@ impl Keeper {
     }
 }
 
-/// Brings the records of a name up to date, and returns them.
+/// Brings the records of a name up to date at the provider, and returns them. `None` means that the state can
+/// forget the name.
 async fn check_host(
     client: &DnsClient,
     state: &State,
     nodes: &NodeAddresses,
     host: &ManagedHost,
 ) -> Result<Option<HostRecords>> {
-    // A name without a route and without own records needs no provider, which may not even have its zone.
+    // A name has no stack if its route is gone. If the cluster has no records for it either, there is nothing
+    // to remove. Do not ask the provider then, which may not even have the zone.
     if host.stack.is_none() && list_stored_addresses(state, host).is_empty() {
         return Ok(None);
     }
     let decide = |found: &FoundRecords| plan_records(state, nodes, host, found);
+    // New records are marked with the cluster's id, which shows who owns them.
     let plan = client.change_addresses(host, find_mark(state), decide).await?;
     if !plan.add.is_empty() || !plan.remove.is_empty() {
         tracing::info!(host = host.name, added = ?plan.add, removed = ?plan.remove, "changed DNS records");

@@ -1,5 +1,8 @@
-//! gRPC service of the reverse proxy: routes, their TLS certificates, and the proxies' settings and access
-//! logs. The leader handles all calls.
+//! gRPC service of the reverse proxy: routes, their TLS certificates (*site certificates*), and the proxies'
+//! settings and access logs. The leader handles all calls.
+//!
+//! All users may list routes and certificates. The other methods are only for admins, which
+//! `access::gate::rules` enforces before they are called.
 
 use std::{sync::Arc, time::Duration};
 
@@ -55,8 +58,8 @@ impl ProxyService {
             .ok_or_else(|| Status::unavailable("the leader is changing; try again"))
     }
 
-    /// Returns the latest state and its routes. The dispatcher's routes may not contain the caller's last
-    /// change yet.
+    /// Returns the latest state and its routes. They are derived here, because the dispatcher's cached routes
+    /// may not contain the caller's last change yet.
     async fn read_routing(&self) -> Result<(Arc<State>, Routing), Status> {
         let state = self.core.read_latest().await?.state;
         let routing = Routing::derive(&state);
@@ -110,6 +113,7 @@ impl ProxyApi for ProxyService {
         let name =
             if name.is_empty() { pair.names.first().map_or("", String::as_str) } else { name.as_str() };
         let name = parse_host(name).map_err(|cause| Status::invalid_argument(format!("name: {cause}")))?;
+        // A certificate of a user has no ACME directory.
         let command = store(pair.into_record(&self.core, Issuer::User, &name, "")?);
         write(&call, &request_id, command).await.map(Response::new)
     }
@@ -144,7 +148,7 @@ impl ProxyApi for ProxyService {
         })?;
         check_renewal(&state, known, self.core.proposer.real_time())
             .map_err(|reason| Status::failed_precondition(format!("certificate {name}: {reason}")))?;
-        // A certificate whose due time has passed is renewed by the leader's loop.
+        // Set the due time to the past. `renewal::keep_certificates` then renews the certificate.
         write(&call, &request_id, store(SiteCertificate { due: Timestamp(0), ..(**known).clone() }))
             .await
             .map(Response::new)
@@ -182,11 +186,14 @@ impl ProxyApi for ProxyService {
                 .encrypt_for_proxy(&state, purpose, plain)
                 .map_err(|status| anyhow::anyhow!("{}", status.message()))
         };
-        let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)
-            .and_then(|changed| settings::check_floating_address(&state, &changed).map(|()| changed))
-            .and_then(|changed| settings::check_console_host(&state, &changed).map(|()| changed))
-            .and_then(|changed| settings::check_takeovers(&state, &changed).map(|()| changed))
-            .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+        let change_and_check = || {
+            let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)?;
+            settings::check_floating_address(&state, &changed)?;
+            settings::check_console_host(&state, &changed)?;
+            settings::check_takeovers(&state, &changed)?;
+            anyhow::Ok(changed)
+        };
+        let changed = change_and_check().map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
         write(
             &call,
             &request.request_id,
@@ -196,6 +203,8 @@ impl ProxyApi for ProxyService {
         .map(Response::new)
     }
 
+    /// Returns the last lines of the access log of one node, or of all responding nodes. Nodes that do not
+    /// answer in time are left out.
     async fn read_proxy_log(
         &self,
         request: Request<ReadProxyLogRequest>,
@@ -211,6 +220,7 @@ impl ProxyApi for ProxyService {
         if nodes.is_empty() && !is_for_all {
             return Err(missing_error("node", format!("{:.80}", request.node)));
         }
+        // Each node gets an equal share of `MAX_LOG_LINES`, and at least one line.
         let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES);
         request.tail = request.tail.min(MAX_LOG_LINES / node_count);
         let sessions = &sessions;

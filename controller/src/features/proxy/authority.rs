@@ -22,7 +22,7 @@ use wharf_cluster::{
 
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
 const CERTIFICATE_LIFETIME: Duration = Duration::seconds(OWN_LIFETIME.as_secs().cast_signed());
-/// Clocks of clients may be behind.
+/// Certificates are valid from this long before their creation, because the clocks of clients may be behind.
 const BACKDATING: Duration = Duration::hours(1);
 
 /// Authority with its key.

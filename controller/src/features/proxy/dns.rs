@@ -50,6 +50,8 @@ enum Removal {
 pub(super) struct DnsClient {
     client: Client,
     provider: DnsProvider,
+    /// Cloudflare's API token, `USER:PASSWORD` for `httpreq`, or the TSIG key for RFC 2136. Empty if there
+    /// are none.
     credentials: String,
     resolvers: Vec<SocketAddr>,
     /// Paths of Cloudflare's zones, by the names for which they were looked up.
@@ -111,19 +113,24 @@ impl DnsClient {
     /// Creates the challenge's TXT record for a name or wildcard, and waits until all name servers should
     /// have it. If the record's name is a CNAME, the record is created at its target.
     pub(super) async fn add_record(&mut self, name: &str, value: &str) -> Result<()> {
-        let record = format!("_acme-challenge.{}", name.trim_start_matches("*."));
-        // If the CNAME lookup fails, assume that there is no CNAME. The error is kept for later messages.
-        let record = follow_aliases(&record, &self.resolvers).await.unwrap_or_else(|cause| {
-            self.alias_error = Some(cause);
-            record.clone()
-        });
-        let removal = match self.provider.api {
+        let challenge_name = format!("_acme-challenge.{}", name.trim_start_matches("*."));
+        let record = match follow_aliases(&challenge_name, &self.resolvers).await {
+            Ok(target) => target,
+            // If the CNAME lookup fails, assume that there is no CNAME. The error is kept for later messages.
+            Err(cause) => {
+                self.alias_error = Some(cause);
+                challenge_name
+            }
+        };
+        let created = match self.provider.api {
             DnsApi::Httpreq => {
                 let body = json!({ "fqdn": format!("{record}."), "value": value });
-                let created = deliver(self.create_request(Method::POST, "present").json(&body)).await;
-                created.map_err(Error::from).map(|()| {
-                    Removal::Request(Box::new(self.create_request(Method::POST, "cleanup").json(&body)))
-                })
+                match deliver(self.create_request(Method::POST, "present").json(&body)).await {
+                    Ok(()) => Ok(Removal::Request(Box::new(
+                        self.create_request(Method::POST, "cleanup").json(&body),
+                    ))),
+                    Err(error) => Err(Error::from(error)),
+                }
             }
             DnsApi::Cloudflare => self
                 .add_cloudflare_text(&record, value)
@@ -135,9 +142,10 @@ impl DnsClient {
                 added.map(|added| Removal::Update(Box::new(added)))
             }
         };
-        self.removals.push(removal.map_err(|cause| {
+        let removal = created.map_err(|cause| {
             anyhow!("the DNS provider has not created {record}: {cause:#}{}", self.describe_alias_error())
-        })?);
+        })?;
+        self.removals.push(removal);
         self.record = record;
         tokio::time::sleep(self.delay()).await;
         Ok(())

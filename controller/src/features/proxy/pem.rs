@@ -1,6 +1,6 @@
 //! Reads and checks certificates for host names.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -47,8 +47,16 @@ impl Validity {
     }
 }
 
-/// Returns the first certificate of a chain, and its validity and names.
-pub(super) fn read_leaf(chain: &str) -> Result<(CertificateDer<'static>, Validity, Vec<String>)> {
+/// First certificate of a chain.
+pub(super) struct Leaf {
+    pub(super) der: CertificateDer<'static>,
+    pub(super) validity: Validity,
+    /// Host names and IP addresses for which it is valid.
+    names: Vec<String>,
+}
+
+/// Parses the first certificate of a chain in PEM form.
+pub(super) fn read_leaf(chain: &str) -> Result<Leaf> {
     let der = CertificateDer::from_pem_slice(chain.as_bytes())
         .ok()
         .context("there is no certificate in PEM form (BEGIN CERTIFICATE)")?;
@@ -60,21 +68,27 @@ pub(super) fn read_leaf(chain: &str) -> Result<(CertificateDer<'static>, Validit
         end: to_time(leaf.validity().not_after.timestamp()),
     };
     let alternatives = leaf.subject_alternative_name().ok().flatten();
-    let names =
-        alternatives.iter().flat_map(|extension| &extension.value.general_names).filter_map(
-            |name| match name {
-                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-                GeneralName::IPAddress(bytes) => {
-                    let address = <[u8; 4]>::try_from(*bytes)
-                        .map(std::net::IpAddr::from)
-                        .or_else(|_| <[u8; 16]>::try_from(*bytes).map(Into::into));
-                    address.ok().map(|address| address.to_string())
-                }
-                _ => None,
-            },
-        );
-    let names = names.collect();
-    Ok((der.clone(), validity, names))
+    let names = alternatives
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+        .filter_map(format_name)
+        .collect();
+    Ok(Leaf { der: der.clone(), validity, names })
+}
+
+/// Returns a subject alternative name as text, if it is a host name or an IP address.
+fn format_name(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        GeneralName::IPAddress(bytes) => {
+            let address = match <[u8; 4]>::try_from(*bytes) {
+                Ok(v4) => IpAddr::from(v4),
+                Err(_) => IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?),
+            };
+            Some(address.to_string())
+        }
+        _ => None,
+    }
 }
 
 /// Checks that proxies can use a certificate with a key.
@@ -82,7 +96,7 @@ pub(super) fn check_pair(chain: &str, key: &str) -> Result<CheckedPair> {
     if chain.len().max(key.len()) > MAX_PEM_BYTES {
         bail!("the certificate or the key has more than {MAX_PEM_BYTES} bytes");
     }
-    let (leaf, validity, names) = read_leaf(chain)?;
+    let Leaf { der: leaf, validity, names } = read_leaf(chain)?;
     ensure!(
         !names.is_empty(),
         "the first certificate has no host names (subjectAltName); that of the server must come before its issuers"
@@ -96,7 +110,8 @@ pub(super) fn check_pair(chain: &str, key: &str) -> Result<CheckedPair> {
     })?;
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.map_err(|error| anyhow!("the chain is damaged: {error}"))?;
-    // The chain is stored unencrypted, and its file may have contained the key, too.
+    // Encode the chain again from its certificates: it is stored unencrypted, and the user's file may contain
+    // the key too.
     let chain = certificates.iter().map(encode_certificate).collect();
     CertifiedKey::from_der(certificates, parsed_key, &wharf_tls::crypto_provider()).map_err(|error| {
         match error {
@@ -118,12 +133,14 @@ pub(super) fn check_pair(chain: &str, key: &str) -> Result<CheckedPair> {
 }
 
 fn encode_certificate(certificate: &CertificateDer<'_>) -> String {
+    // 48 bytes make a line of 64 characters.
     let lines: Vec<String> = certificate.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 impl CheckedPair {
-    /// Returns the record for the state. It is renewed when a third of its validity is left.
+    /// Returns the record for the state, with the key encrypted. It is due for renewal when a third of its
+    /// validity is left. `directory` is the URL of the ACME CA, and empty for other issuers.
     pub(super) fn into_record(
         self,
         core: &Core,

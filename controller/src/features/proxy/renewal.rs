@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     RecordLock,
-    acme::{AcmeClient, Failure},
+    acme::{AcmeClient, Failure, RenewalAdvice},
     authority::SiteAuthority,
 };
 use crate::{
@@ -27,6 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
+    ids::Timestamp,
     model::{Issuer, ProxyRecord, SiteCertificate},
     routing::{
         Routing,
@@ -44,14 +45,20 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Largest number of requests to an ACME authority at the same time.
 const MAX_REQUESTS: usize = 8;
-/// Largest number of certificates that the cluster's authority issues in one step.
+/// Largest number of certificates that one pass removes, and that the cluster's own CA issues in one pass.
 const MAX_BATCH: usize = 100;
 
-/// Work for ACME certificates. A job returns the fingerprint of a certificate, and when to ask again about
-/// its renewal.
+/// Tells when to ask the CA again about the renewal of a certificate.
+struct NextQuestion {
+    fingerprint: String,
+    delay: Duration,
+}
+
+/// Background jobs for ACME certificates.
 #[derive(Default)]
 struct AcmeJobs {
-    jobs: JoinSet<Option<(String, Duration)>>,
+    /// Only jobs that ask about a renewal have a result.
+    jobs: JoinSet<Option<NextQuestion>>,
     /// Jobs by the names of their certificates.
     running: BTreeMap<String, AbortHandle>,
     /// Time of the next question about the renewal of each certificate, by its fingerprint.
@@ -62,21 +69,25 @@ struct AcmeJobs {
 pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     let client = Arc::new(AcmeClient::new(core.clone(), sessions.clone()));
     let mut acme = AcmeJobs::default();
-    let mut handled = Weak::new();
+    // The dispatcher creates a new `Arc` whenever it derives the routes, so comparing pointers detects a
+    // change.
+    let mut handled_routing = Weak::new();
     let mut next_check = Instant::now();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
         let has_job_ended = acme.collect_results();
-        let are_routes_unchanged = handled.ptr_eq(&Arc::downgrade(&routing));
+        let are_routes_unchanged = handled_routing.ptr_eq(&Arc::downgrade(&routing));
         if !has_job_ended && are_routes_unchanged && Instant::now() < next_check {
             continue;
         }
-        handled = Arc::downgrade(&routing);
+        handled_routing = Arc::downgrade(&routing);
         next_check = Instant::now() + CHECK_INTERVAL;
         let _changing = core.extension::<RecordLock>().0.lock().await;
         let state = core.published.state();
         let now = core.proposer.real_time();
+        // The keys of certificates are stored encrypted, so wait until this controller has the cluster's
+        // encryption key.
         if core.vault.key_for_new_data(&state).is_err() {
             continue;
         }
@@ -89,27 +100,43 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
                 name: stored.name.to_string(),
             })
             .collect();
-        let internal = wanted
-            .keys()
-            .filter(|(issuer, name)| *issuer == Issuer::Cluster && is_due(&state, *issuer, name, now));
-        let internal: Vec<&str> = internal.map(|(_, name)| name.as_str()).take(MAX_BATCH).collect();
-        if !internal.is_empty() {
-            let authority = SiteAuthority::open(&core).await.map_err(|error| format!("{error:#}"));
-            for name in internal {
-                let issued = authority
-                    .as_ref()
-                    .map_err(Clone::clone)
-                    .and_then(|open| open.issue(&core, name).map_err(|error| format!("{error:#}")));
-                commands.push(store(issued.unwrap_or_else(|problem| {
-                    record_failure(&state, Issuer::Cluster, name, &problem, None, now)
-                })));
-            }
-        }
+        commands.extend(issue_own_certificates(&core, &state, &wanted, now).await);
         if !commands.is_empty() {
             core.proposer.propose_all(commands).await?;
+            // The batches are limited, so more work may be left.
             next_check = Instant::now();
         }
     }
+}
+
+/// Signs the due certificates of the cluster's own CA. Returns the commands that store them, or their
+/// failures.
+async fn issue_own_certificates(
+    core: &Core,
+    state: &State,
+    wanted: &WantedCertificates,
+    now: Timestamp,
+) -> Vec<Command> {
+    let due = wanted
+        .keys()
+        .filter(|(issuer, name)| *issuer == Issuer::Cluster && is_due(state, *issuer, name, now));
+    let names: Vec<&str> = due.map(|(_, name)| name.as_str()).take(MAX_BATCH).collect();
+    // Opening the CA would create it, even if no route needs it.
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let authority = SiteAuthority::open(core).await;
+    let mut commands = Vec::new();
+    for name in names {
+        let issued = match &authority {
+            Ok(authority) => authority.issue(core, name).map_err(|error| format!("{error:#}")),
+            Err(error) => Err(format!("{error:#}")),
+        };
+        let record = issued
+            .unwrap_or_else(|problem| record_failure(state, Issuer::Cluster, name, &problem, None, now));
+        commands.push(store(record));
+    }
+    commands
 }
 
 /// Returns the command that stores a certificate.
@@ -123,13 +150,15 @@ impl AcmeJobs {
         let before = self.running.len();
         self.running.retain(|_, job| !job.is_finished());
         while let Some(result) = self.jobs.try_join_next() {
-            if let Ok(Some((fingerprint, delay))) = result {
+            if let Ok(Some(NextQuestion { fingerprint, delay })) = result {
                 self.next_questions.insert(fingerprint, Instant::now() + delay);
             }
         }
         self.running.len() < before
     }
 
+    /// Starts a job for each wanted ACME certificate that is due, or about whose renewal the CA has to be
+    /// asked.
     fn start(
         &mut self,
         core: &Arc<Core>,
@@ -149,11 +178,6 @@ impl AcmeJobs {
                 continue;
             }
             let Ok(challenge) = choose_challenge(state, &entrances, name) else { continue };
-            let stored = state.site_certificate(Issuer::Acme, name).filter(|stored| stored.failures == 0);
-            let fingerprint =
-                stored.and_then(|stored| stored.issued.as_ref()).map(|issued| &issued.fingerprint);
-            let needs_question = fingerprint
-                .is_some_and(|key| self.next_questions.get(key).is_none_or(|time| *time <= Instant::now()));
             let job = if is_due(state, Issuer::Acme, name, core.proposer.real_time()) {
                 let core = core.clone();
                 let client = client.clone();
@@ -163,13 +187,25 @@ impl AcmeJobs {
                     store_result(&core, &name, result).await;
                     None
                 })
-            } else if needs_question && let Some(stored) = stored {
+            } else if let Some(stored) = state.site_certificate(Issuer::Acme, name)
+                && self.is_question_due(stored)
+            {
                 self.jobs.spawn(follow_advice(core.clone(), client.clone(), stored.clone()))
             } else {
                 continue;
             };
             self.running.insert(name.clone(), job);
         }
+    }
+
+    /// Returns whether it is time to ask the CA about the renewal of a certificate.
+    fn is_question_due(&self, stored: &SiteCertificate) -> bool {
+        // After a failure, the due time is that of the next retry, and advice must not replace it.
+        if stored.failures > 0 {
+            return false;
+        }
+        let Some(issued) = &stored.issued else { return false };
+        self.next_questions.get(&issued.fingerprint).is_none_or(|time| *time <= Instant::now())
     }
 }
 
@@ -201,14 +237,17 @@ async fn follow_advice(
     core: Arc<Core>,
     client: Arc<AcmeClient>,
     stored: Arc<SiteCertificate>,
-) -> Option<(String, Duration)> {
+) -> Option<NextQuestion> {
     let issued = stored.issued.as_ref()?;
-    let (due, delay) = client.ask_about_renewal(issued).await;
+    let RenewalAdvice { due, ask_again_after } = client.ask_about_renewal(issued).await;
     let _changing = core.extension::<RecordLock>().0.lock().await;
-    // An admin may have asked for a renewal meanwhile.
+    // An admin may have asked for a renewal meanwhile. Do not overwrite such a change.
     let is_unchanged = core.published.state().site_certificate(Issuer::Acme, &stored.name) == Some(&stored);
-    if let Some(due) = due.filter(|due| *due != stored.due && is_unchanged) {
+    if is_unchanged
+        && let Some(due) = due
+        && due != stored.due
+    {
         core.proposer.propose_all(vec![store(SiteCertificate { due, ..(*stored).clone() })]).await.ok()?;
     }
-    Some((issued.fingerprint.clone(), delay))
+    Some(NextQuestion { fingerprint: issued.fingerprint.clone(), delay: ask_again_after })
 }

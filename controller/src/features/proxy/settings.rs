@@ -95,7 +95,8 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Returns the names that Traefik's files define. Their values may be secret.
+/// Returns the names that the configuration files for Traefik define, without their values, which may be
+/// secret.
 fn describe_file(file: &FileDeclarations) -> String {
     let middlewares = file.middlewares.keys().map(|name| format!("{name}@file"));
     let options = file.tls_options.keys().map(|name| format!("tls.options.{name}"));
@@ -120,7 +121,8 @@ pub(super) fn change(
     for (name, value) in changes {
         let is_part_of_provider =
             matches!(name.as_str(), "dns-provider" | "dns-url" | "dns-credentials-file");
-        // Options that belong together are handled before and after this loop.
+        // Options that belong together are handled before and after this loop: those of the DNS provider, and
+        // those of ACME's External Account Binding (`eab-`).
         let is_handled_elsewhere =
             name.starts_with("eab-") || (is_part_of_provider && changes.contains_key("dns-provider"));
         if !is_handled_elsewhere {
@@ -134,6 +136,7 @@ pub(super) fn change(
     if settings.options.http_port == settings.options.https_port && settings.options.http_port != 0 {
         bail!("--http-port and --https-port must differ");
     }
+    // `httpreq` can only create TXT records, not the address records of `--dns-records`.
     let has_provider = settings.acme.dns.as_ref().is_some_and(|dns| dns.api != DnsApi::Httpreq);
     if !settings.record_domains.is_empty() && !has_provider {
         bail!(
@@ -143,12 +146,15 @@ pub(super) fn change(
     Ok(settings)
 }
 
-/// Refuses a new floating address that is a node's own address. Another node would take the address over as
-/// soon as that node is drained or down.
+/// Refuses a new floating address (an IP address that moves between the nodes with a proxy) if it is a node's
+/// own address. Another node would take the address over as soon as that node is drained or down.
 pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> Result<()> {
-    let new = changed.floating_address.filter(|new| Some(*new) != state.proxy_settings().floating_address);
-    let Some(new) = new.map(|new| new.to_string()) else { return Ok(()) };
-    // The description of a node that is down may still have an earlier floating address.
+    let Some(address) = changed.floating_address else { return Ok(()) };
+    if state.proxy_settings().floating_address == Some(address) {
+        return Ok(());
+    }
+    let new = address.to_string();
+    // A node that is down may still list an earlier floating address, so only its main address counts.
     let is_owner = |node: &Node| {
         node.description.address == new
             || (node.status.state != NodeState::Down && node.description.addresses.contains(&new))
@@ -191,6 +197,7 @@ pub(super) fn check_takeovers(state: &State, changed: &ProxySettings) -> Result<
     Ok(())
 }
 
+/// Parses and applies one option that does not depend on other options of the request.
 fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<()> {
     let options = &mut settings.options;
     let acme = &mut settings.acme;
@@ -235,9 +242,9 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 "letsencrypt-staging" => LETS_ENCRYPT_STAGING.to_owned(),
                 url => check_url(url, &["https"])?,
             };
-            // The CA file and the external account belonged to the previous CA. If the file stayed, a public
-            // CA would be asked for internal names. Options are applied in alphabetical order, so new values
-            // are set after this one.
+            // The CA file and the external account belong to the previous CA, so they are cleared. A CA file
+            // marks a CA as private: if it stayed, a public CA would be asked for internal names. New values
+            // in the same request are not lost, because `change` applies them after this option.
             let find_server = |url: &str| Url::parse(url).ok().map(|url| url.origin());
             if find_server(&directory) != find_server(&acme.directory) {
                 acme.ca_pem.clear();
@@ -307,7 +314,7 @@ fn create_external_account(id: &str, key: &str, encrypt: Encrypt<'_>) -> Result<
     if id.is_empty() || key.is_empty() {
         bail!("--eab-kid and --eab-key-file need each other");
     }
-    // Authorities differ in the alphabet and the padding.
+    // CAs use different variants of Base64, so convert the key to the URL-safe alphabet without padding.
     let key = URL_SAFE_NO_PAD.decode(key.trim_end_matches('=').replace('+', "-").replace('/', "_"));
     let key = key.ok().context("--eab-key-file: must contain only the HMAC key, in Base64")?;
     Ok(Some(ExternalAccount { id: id.to_owned(), key: encrypt(ProxySecret::ExternalAccount(id), &key)? }))
@@ -339,6 +346,7 @@ fn create_provider(
         DnsApi::Httpreq if !credentials.is_empty() && !credentials.contains(':') => {
             bail!("the credentials must be USER:PASSWORD");
         }
+        // The key is only validated here, and stored as text.
         DnsApi::Rfc2136 => drop(credentials.parse::<UpdateKey>()?),
         _ => {}
     }

@@ -32,22 +32,26 @@ use wharf_proto::{
 
 /// Largest number of moves that one call starts, so that it ends soon.
 const MAX_STARTS: usize = 20;
-/// Time for which a plan waits until the nodes have reported their new tasks.
+/// Longest time for which a plan waits until the nodes have reported the resource usage of their new tasks.
 const REPORT_TIME: Duration = Duration::from_secs(8);
 const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits of the time for which a node has to be stable.
+/// Limits of `--stable-for`: the time for which a node has to be stable before tasks are moved to or from it
+/// automatically.
 const STABLE_TIMES: std::ops::RangeInclusive<Millis> = Millis::from_secs(1)..=Millis::from_days(1);
 
 fn describe_panic() -> Status {
     Status::internal("cannot make the plan; the leader's log has the cause")
 }
 
+/// Returns the moves that would improve the placement of the named stacks and services, or of all. With
+/// `live`, the plan has only tasks that can be moved with their memory.
 pub(crate) async fn plan(
     call: &Call,
     request: v1::PlanRebalanceRequest,
 ) -> Result<v1::RebalancePlan, Status> {
     let state = call.read_latest().await?.state;
-    // Otherwise the moves would be refused after the user has confirmed them.
+    // Below this feature level, only live moves are possible. Fail now, and not after the user has confirmed
+    // the plan.
     if !request.live && state.level() < Level::SIXTH {
         return Err(Status::failed_precondition(
             "this cluster cannot rebalance yet: upgrade all controllers first",
@@ -94,6 +98,7 @@ fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
         task_id: step.task.to_string(),
         newest_task_id: step.newest.to_string(),
     });
+    // The arrays of a plan hold the values before and after the moves.
     let services = plan.services.iter().map(|gain| v1::RebalancedService {
         name: name_service(gain.service),
         nodes_before: gain.nodes[0] as u64,
@@ -119,6 +124,7 @@ fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
     }
 }
 
+/// Returns the progress of each move of a plan, and starts up to `MAX_STARTS` moves that are due.
 pub(crate) async fn continue_plan(
     call: &Call,
     request: v1::RebalanceRequest,
@@ -139,6 +145,7 @@ pub(crate) async fn continue_plan(
     let due: Vec<usize> =
         (0..moves.len()).filter(|index| progress[*index] == MoveProgress::Due).take(MAX_STARTS).collect();
     for index in due {
+        // Each move needs its own request id, and must get the same one if the client repeats the call.
         let id = RequestId(request_id.0.wrapping_add(index as u128));
         match call.propose(id, Command::RebalanceTask { step: moves[index] }).await {
             // The state has changed meanwhile. The next call finds out what that means for the move.
@@ -173,6 +180,7 @@ fn convert_progress(progress: MoveProgress) -> v1::RebalanceProgress {
 /// Changes some settings, and returns all.
 pub(crate) async fn set(call: &Call, request: v1::SetBalanceRequest) -> Result<v1::BalanceSettings, Status> {
     let mut settings = call.read_latest().await?.state.balance_settings();
+    // Zero turns the automatic rebalancing off.
     if let Some(time) = request.stable_millis.map(Millis) {
         if !time.is_zero() && !STABLE_TIMES.contains(&time) {
             return Err(Status::invalid_argument("--stable-for: must be from 1s to 24h"));
@@ -189,6 +197,8 @@ pub(crate) async fn set(call: &Call, request: v1::SetBalanceRequest) -> Result<v
     })
 }
 
+/// Simulates the loss of nodes. Returns what would happen to their tasks, to services that are asleep, and to
+/// the tasks that would be preempted to make room. A task is *stranded* if no other node could run it.
 pub(crate) async fn plan_loss(
     call: &Call,
     request: v1::PlanNodeLossRequest,
@@ -214,6 +224,7 @@ pub(crate) async fn plan_loss(
 
 /// Describes what the loss means for a service that is asleep (scaled to zero while idle).
 fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {
+    // Such a service has no task, so the entry is named after the first slot.
     let task = v1::TaskAfterLoss {
         name: format!("{service}.1"),
         node: state.node_name(node),

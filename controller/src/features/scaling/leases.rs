@@ -47,13 +47,16 @@ impl Lease {
     pub(crate) async fn take(sessions: &Sessions, service: ServiceId, purpose: Purpose) -> Lease {
         let leases = &sessions.extension::<ReportedLoads>().leases;
         let reference = Arc::new(());
+        // Subscribe while holding the lock. `collect` signals under the same lock, so the next signal comes
+        // from a round that has seen this lease.
         let mut rounds = {
             let mut granted = leases.granted.lock();
             granted.push((service, purpose, Arc::downgrade(&reference)));
             leases.rounds.subscribe()
         };
         sessions.extension::<ReportedLoads>().wake_due.notify_one();
-        // Without the scaler, the caller's work fails by itself.
+        // A timeout means that the scaler has stopped with the leadership. The caller's work then fails by
+        // itself.
         let _ = timeout(ROUND_TIMEOUT, rounds.changed()).await;
         Lease { _reference: reference }
     }

@@ -1,5 +1,8 @@
 //! gRPC service for sources, the Git repositories from which stacks are deployed. The leader handles all
 //! calls.
+//!
+//! A source has the name of its main stack. It can also deploy a *preview* stack for each branch. Its *forge*
+//! is the hosting service of the repository, such as GitHub.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,10 +40,11 @@ const MAX_TOKEN_BYTES: usize = 4096;
 const MAX_VARIABLES_BYTES: usize = 64 << 10;
 /// Largest size of the certificates of authorities, in bytes.
 const MAX_CA_BYTES: usize = 64 << 10;
-/// Longest time for which the data of previews is kept, unless it stays for ever: ten years.
+/// Limits of the time for which the data of a removed preview is kept. A user can also choose to keep it for
+/// ever.
 const MAX_KEEP_TIME: Millis = Millis::from_days(3650);
 const MIN_KEEP_TIME: Millis = Millis::from_secs(1);
-/// Largest number of keys of one server.
+/// Largest number of SSH host keys in one request.
 const MAX_GIVEN_HOST_KEYS: usize = 8;
 
 /// Handles requests about sources.
@@ -52,8 +56,8 @@ impl SourceService {
         SourceApiServer::new(SourceService(core))
     }
 
-    /// Checks that the client may deploy a stack. This comes first, because other errors could reveal its
-    /// source.
+    /// Checks that the client may deploy a stack. Handlers call this first, because their other errors could
+    /// reveal whether the stack has a source.
     fn begin<T>(&self, request: &Request<T>, stack: &str) -> Result<Call, Status> {
         let call = Call::from_request(&self.0, request)?;
         call.rights().check(Action::Deploy, stack).map_err(refuse)?;
@@ -88,6 +92,7 @@ impl SourceApi for SourceService {
         let state = call.read_latest().await?.state;
         let source = state.find_source_of(name).ok_or_else(|| missing_error("source", name))?;
         let mut response = ReadSourceResponse::default();
+        // Include the plan of a deployment that waits for approval.
         let waiting =
             source.stacks.get(name.as_str()).and_then(|stack| stack.find_in_state(DeploymentState::Waiting));
         if let Some(waiting) = waiting
@@ -96,6 +101,7 @@ impl SourceApi for SourceService {
             response.plan = Some(call.vault.decrypt_plan(&state, name, plan)?);
             response.deployment = waiting.number;
         }
+        // `name` may be a preview. The secret of the source is only for users who may deploy its main stack.
         if call.rights().allows(Action::Deploy, &source.name) {
             let secret = call.vault.read_source_secret(&state, source, SourceSecret::WebhookSecret)?;
             response.webhook_secret = String::from_utf8_lossy(&secret.unwrap_or_default()).into_owned();
@@ -109,7 +115,7 @@ impl SourceApi for SourceService {
     async fn deploy_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
         let call = self.begin(&request, &request.get_ref().name)?;
         let request = request.into_inner();
-        // The user may have pushed just now, and does not mean the commit before.
+        // Poll first, because the user may have pushed just now and wants that commit.
         let source = call.published.state().find_source_of(&request.name).map(|source| source.name.clone());
         if let Some(source) = source {
             poll_now(&call, &source, POLL_WAIT).await;
@@ -119,6 +125,7 @@ impl SourceApi for SourceService {
             .map(Response::new)
     }
 
+    /// Handles a webhook that another controller has received. `access::gate::rules` admits only controllers.
     async fn wake_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
         super::request_poll(&self.0, &request.get_ref().name)
             .map(|()| Response::new(WriteResponse::default()))
@@ -143,8 +150,8 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     let remote = Remote::parse(&spec.url).map_err(Status::invalid_argument)?;
     check_connection(state, call.rights(), Some(name), &remote.host, remote.port).map_err(refuse)?;
     let existing = state.source(name).map(|existing| Source::clone(existing)).unwrap_or_default();
-    let has_moved = existing.spec.url != spec.url;
-    let has_forge_moved = existing.spec.forge_url != spec.forge_url;
+    let has_new_url = existing.spec.url != spec.url;
+    let has_new_forge_url = existing.spec.forge_url != spec.forge_url;
     let mut source = Source {
         name: name.into(),
         version: request.expected_version,
@@ -163,21 +170,12 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     wharf_tls::parse_authorities(&source.ca_pem)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     replace_host_keys(&mut source, &remote, &request.host_keys)?;
-    let mut variables = call.vault.read_source_variables(state, &source)?;
-    variables.retain(|name, _| !request.removed_variables.contains(name));
-    variables.extend(request.variables.clone());
-    let variables = serde_json::to_string(&variables).map_err(|error| Status::internal(error.to_string()))?;
-    if variables.len() > MAX_VARIABLES_BYTES {
-        return Err(Status::invalid_argument(format!(
-            "variables: have more than {} KiB",
-            MAX_VARIABLES_BYTES >> 10
-        )));
-    }
-    let mut secrets = vec![(SourceSecret::Variables, variables)];
-    // Whoever may change the address must not be able to send somebody else's token there.
+    let mut secrets = vec![(SourceSecret::Variables, merge_variables(call, state, &source, request)?)];
+    // A stored token is dropped when the address to which it is sent changes. Otherwise, a user could have
+    // somebody else's token sent to their own server.
     let tokens = [
-        (SourceSecret::Token, &request.token, has_moved),
-        (SourceSecret::ForgeToken, &request.forge_token, has_moved || has_forge_moved),
+        (SourceSecret::Token, &request.token, has_new_url),
+        (SourceSecret::ForgeToken, &request.forge_token, has_new_url || has_new_forge_url),
     ];
     for (secret, new_token, is_dropped) in tokens {
         if new_token
@@ -209,8 +207,29 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     Ok(source)
 }
 
-/// Returns the time for which a source keeps the data of former previews. An existing source deletes none
-/// until a user asks for that.
+/// Applies the changes of a request to the stored variables of a source. Returns all variables as JSON.
+fn merge_variables(
+    call: &Call,
+    state: &State,
+    source: &Source,
+    request: &SetSourceRequest,
+) -> Result<String, Status> {
+    let mut variables = call.vault.read_source_variables(state, source)?;
+    variables.retain(|name, _| !request.removed_variables.contains(name));
+    variables.extend(request.variables.clone());
+    let json = serde_json::to_string(&variables).map_err(|error| Status::internal(error.to_string()))?;
+    if json.len() > MAX_VARIABLES_BYTES {
+        return Err(Status::invalid_argument(format!(
+            "variables: have more than {} KiB",
+            MAX_VARIABLES_BYTES >> 10
+        )));
+    }
+    Ok(json)
+}
+
+/// Returns the time for which a source keeps the data of removed previews. `None` means for ever, and a
+/// request asks for that with zero. Only new sources get the default, so an existing source never begins to
+/// delete data by itself.
 fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<Millis>, Status> {
     match (request.keep_preview_data.map(Millis), state.source(&request.name)) {
         (Some(Millis::ZERO), _) => Ok(None),
@@ -221,20 +240,19 @@ fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<
     }
 }
 
-/// Replaces the known keys of a server, if any are given. Each is `TYPE KEY`, and may be a whole line of
-/// `ssh-keyscan`.
+/// Replaces the known SSH host keys of a server, if any are given. Each is `TYPE KEY`, or a whole line of
+/// `ssh-keyscan`. They are stored as lines of `known_hosts`: `HOST TYPE KEY`.
 fn replace_host_keys(source: &mut Source, remote: &Remote, keys: &[String]) -> Result<(), Status> {
+    if keys.is_empty() {
+        return Ok(());
+    }
     let host = remote.name_known_host();
-    source.host_keys.retain(|line| keys.is_empty() || line.split(' ').next() != Some(host.as_str()));
+    source.host_keys.retain(|line| line.split(' ').next() != Some(host.as_str()));
     for key in keys {
         let words: Vec<&str> = key.split_whitespace().collect();
-        // Finds the words `TYPE KEY`. The decoded key repeats its type, after a length of four bytes.
-        let is_key = |pair: &&[&str]| {
-            let decoded = BASE64_STANDARD.decode(pair[1]).unwrap_or_default();
-            pair[0].contains('-') && decoded.get(4..).is_some_and(|rest| rest.starts_with(pair[0].as_bytes()))
-        };
         let is_within_limits = key.len() <= MAX_TOKEN_BYTES && keys.len() <= MAX_GIVEN_HOST_KEYS;
-        let found = if is_within_limits { words.windows(2).find(is_key) } else { None };
+        let found =
+            if is_within_limits { words.windows(2).find(|pair| is_host_key(pair[0], pair[1])) } else { None };
         let found = found.ok_or_else(|| {
             Status::invalid_argument(format!(
                 "host-key: give up to {MAX_GIVEN_HOST_KEYS} keys such as \"ssh-ed25519 AAAA...\""
@@ -243,4 +261,11 @@ fn replace_host_keys(source: &mut Source, remote: &Remote, keys: &[String]) -> R
         source.host_keys.push(format!("{host} {}", found.join(" ")));
     }
     Ok(())
+}
+
+/// Returns whether two words are the type and the Base64 text of an SSH key, such as `ssh-ed25519 AAAA...`.
+/// The decoded key repeats its type, after a length of four bytes.
+fn is_host_key(key_type: &str, encoded: &str) -> bool {
+    let decoded = BASE64_STANDARD.decode(encoded).unwrap_or_default();
+    key_type.contains('-') && decoded.get(4..).is_some_and(|rest| rest.starts_with(key_type.as_bytes()))
 }

@@ -56,12 +56,23 @@ const KEPT_OUTPUT_BYTES: usize = 1200;
 pub(super) struct Builder<'a> {
     pub(super) client: &'a Client,
     pub(super) state: &'a State,
+    /// Concurrency limits of the source's user.
     pub(super) share: &'a Share,
     pub(super) checkout: &'a Arc<Checkout>,
+    /// Tells with which keys the encrypted files of the commit are decrypted. `keys.previews` is true for a
+    /// preview.
     pub(super) keys: &'a Keys,
+    /// Key for the digests of the inputs, which include secrets.
     pub(super) vault_key: &'a VaultKey,
     /// Images of earlier builds that still exist, by the digests of their inputs.
     pub(super) earlier: BTreeMap<String, String>,
+}
+
+/// Result of a build, or of an earlier build with the same inputs.
+struct BuiltImage {
+    inputs_digest: String,
+    /// `NAME@DIGEST`.
+    image: String,
 }
 
 impl Builder<'_> {
@@ -71,6 +82,8 @@ impl Builder<'_> {
         &self,
         stack: &mut Stack,
     ) -> Result<BTreeMap<String, String>, AttemptError> {
+        // The image of each service. Each build replaces a name by the pinned image, which later builds can
+        // then use.
         let mut images: BTreeMap<String, String> = list_images(&mut stack.spec)
             .iter()
             .map(|image| (image.service.to_owned(), image.container.image.clone()))
@@ -87,18 +100,17 @@ impl Builder<'_> {
                     AttemptError::Permanent(text)
                 }
             };
-            let (key, image) =
+            let BuiltImage { inputs_digest, image } =
                 self.build_image(&stack.project, build, &name, &images).await.map_err(add_place)?;
-            // Services without a build may use the image, too.
-            let shares_image =
+            // Pin this service, and the services without a build that name the same image.
+            let has_no_build =
                 |other: &str| stack.project.services.get(other).is_none_or(|other| other.build.is_none());
-            for (_, used) in images
-                .iter_mut()
-                .filter(|(other, used)| *other == service || (**used == name && shares_image(other)))
-            {
-                used.clone_from(&image);
+            for (other, other_image) in &mut images {
+                if other == service || (*other_image == name && has_no_build(other)) {
+                    other_image.clone_from(&image);
+                }
             }
-            built.insert(key, image);
+            built.insert(inputs_digest, image);
         }
         for image in list_images(&mut stack.spec) {
             image.container.image = images.remove(image.service).unwrap_or_default();
@@ -120,9 +132,11 @@ impl Builder<'_> {
         if !self.keys.previews {
             return Ok(name);
         }
-        // A branch must not move a tag that others pull, and needs a permit for the repositories of other
-        // stacks.
+        // Anybody who can push a branch controls its preview. So the tag is replaced by the stack's name,
+        // which nobody else pulls. If the preview may not push to the repository, the image goes below the
+        // stack's name in the cluster's registry: `host/shop/web:1` becomes `STORE/STACK/shop/web:STACK`.
         let repository = ImageParts::split(&name).repository;
+        // These are the rights to deploy this stack and no other.
         let rights = Rights::ADMIN.confine_to(stack);
         let is_refused = check_image_write(self.state, &rights, ImageWrite::Push(repository)).is_err();
         Ok(match (find_image_store(self.state), repository.split_once('/')) {
@@ -131,14 +145,15 @@ impl Builder<'_> {
         })
     }
 
-    /// Returns the digest of a build's inputs, and its image. `images` are the images of all services.
+    /// Builds the image `name`, unless an earlier build had the same inputs. `images` are the images of all
+    /// services.
     async fn build_image(
         &self,
         project: &Project,
         build: &Build,
         name: &str,
         images: &BTreeMap<String, String>,
-    ) -> Result<(String, String), AttemptError> {
+    ) -> Result<BuiltImage, AttemptError> {
         let mut request = self.create_request(project, build, name, images)?;
         for used in &build.secrets {
             let Some(stored) = project.secrets.get(&used.source) else { continue };
@@ -160,20 +175,21 @@ impl Builder<'_> {
         let build = build.clone();
         let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
         request.dockerfile = dockerfile;
-        // Modification times are not part of the key, because each checkout has new times.
+        // The inputs are the request and the files. Modification times are left out, because each checkout
+        // has new times. For the same reason, `created` is set only afterwards.
         let entries = files.iter().flat_map(|files| {
             files.manifest.entries().map(|entry| (&files.name, &entry.path, &entry.kind, entry.mode))
         });
         let inputs =
             serde_json::to_vec(&(&request, Vec::from_iter(entries))).map_err(AttemptError::permanent)?;
-        let key = self.vault_key.digest("source/build", &inputs);
-        if let Some(image) = self.earlier.get(&key) {
-            return Ok((key, image.clone()));
+        let inputs_digest = self.vault_key.digest("source/build", &inputs);
+        if let Some(image) = self.earlier.get(&inputs_digest) {
+            return Ok(BuiltImage { inputs_digest, image: image.clone() });
         }
         request.created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-        let name = request.names.first().cloned().unwrap_or_default();
-        let digest = self.run_build(name.clone(), request, files).await?;
-        Ok((key, format!("{name}@{digest}")))
+        let pushed_name = request.names.first().cloned().unwrap_or_default();
+        let digest = self.run_build(pushed_name.clone(), request, files).await?;
+        Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}") })
     }
 
     /// Returns the request without its Dockerfile, secrets and time.
@@ -186,6 +202,7 @@ impl Builder<'_> {
     ) -> Result<BuildRequest, AttemptError> {
         let name_image = |image: &str| self.name_image(image, &project.name);
         let mut names = vec![name_image(name)?];
+        // A preview pushes neither further tags nor a cache, because other stacks may use them.
         if !self.keys.previews {
             for tag in &build.tags {
                 names.push(name_image(tag)?);
@@ -257,6 +274,8 @@ impl Builder<'_> {
         request: BuildRequest,
         files: Vec<ContextFiles>,
     ) -> Result<String, AttemptError> {
+        // The request names all registries that the build uses. Finding them parses the Dockerfile, which
+        // counts against the user's limit.
         let permit = self.share.files.acquire().await;
         let used = list_used_images(&request).await?;
         drop(permit);
@@ -272,18 +291,22 @@ impl Builder<'_> {
             registries: registries.into_iter().collect(),
             pushes: Some(v1::BuildPushes { images: pushed }),
         };
-        // Other errors are transient, because a node that can build may become available later.
+        // The empty target lets the leader choose the node. Only a refusal is permanent, because a node that
+        // can build may become available later.
         let session = self.client.interact("", What::Build(build)).await.map_err(|error| match error.kind {
             ErrorKind::Denied | ErrorKind::Invalid => AttemptError::Permanent(error.message),
             _ => AttemptError::Transient(error.message),
         });
         let Session { sender, frames } = session?;
+        // The node names the file contents that it lacks. `receive_result` passes them to the upload through
+        // this channel.
         let (missing_sender, missing) = mpsc::channel(1);
         let upload = Upload {
             sender,
             create_frame: |bytes| client_frame::Frame::Input(bytes).into(),
             frame_size: FRAME_DATA_SIZE,
             files,
+            // There is no SSH agent, so this channel is closed.
             ssh_agent_messages: mpsc::channel(1).1,
         };
         tokio::select! {
@@ -293,7 +316,8 @@ impl Builder<'_> {
     }
 }
 
-/// Follows a build to its end, and returns the digest of its image.
+/// Follows a build to its end, and returns the digest of its image. The error of a failed build has the last
+/// output of the step that has failed first.
 async fn receive_result(
     mut frames: wharf_client::Frames,
     missing_sender: MissingSender,
@@ -309,7 +333,8 @@ async fn receive_result(
                 return Err(AttemptError::transient("the build has ended without a result"));
             }
             Ok(Some(_)) => {}
-            // A lost node, or a registry that refuses the image, is not the commit's fault.
+            // Only these codes mean that the commit is at fault. Other errors, such as a lost node or a
+            // registry that refuses the image, are transient.
             Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                 let output = failed_step.and_then(|step| outputs.remove(&step)).unwrap_or_default();
                 let cause = status.message();
@@ -372,8 +397,11 @@ fn read_text(checkout: &Checkout, path: &Path) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Lists the files of a context. Links in it stay links, so only its own path and the paths of the ignore
-/// files have to be checked.
+/// Lists the files of a build context, without those that an ignore file excludes. Fails if one is in Git
+/// LFS.
+///
+/// Links within the context are uploaded as links and not followed. So only the context's own path and the
+/// ignore files have to be confined to the checkout, which `Checkout::locate` does.
 fn list_context(
     checkout: &Checkout,
     name: Option<String>,
@@ -381,6 +409,7 @@ fn list_context(
     dockerfile: &Path,
 ) -> Result<ContextFiles, AttemptError> {
     let root = checkout.locate(context).map_err(|error| describe_unreadable(context, &error))?;
+    // As in Docker, `NAME.dockerignore` beside the Dockerfile takes precedence over `.dockerignore`.
     let mut ignore = IgnorePatterns::default();
     for path in
         [PathBuf::from(format!("{}.dockerignore", dockerfile.display())), context.join(".dockerignore")]
@@ -395,6 +424,7 @@ fn list_context(
     }
     let manifest =
         scan(&root, &ignore, &mut DigestCache::default()).map_err(AttemptError::permanent)?.manifest;
+    // Git LFS commits a small pointer file in place of the content.
     for entry in manifest.entries() {
         if matches!(entry.kind, EntryKind::File { size, .. } if size <= MAX_POINTER_BYTES) {
             refuse_pointer(

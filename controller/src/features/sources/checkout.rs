@@ -32,14 +32,14 @@ const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const MAX_BYTES: u64 = 2 << 30;
 /// Free space that downloads leave to the Raft log, which is on the same disk.
 const MIN_FREE_BYTES: u64 = 512 << 20;
-/// Size that each file counts at least.
+/// Each file counts with at least this size, so that the limit also applies to many small files.
 const BLOCK_BYTES: u64 = 4096;
 /// Largest number of submodules, including nested submodules.
 const MAX_SUBMODULES: usize = 50;
 /// Longest name of an author, and longest subject, in characters.
 const MAX_AUTHOR_LENGTH: usize = 80;
 const MAX_SUBJECT_LENGTH: usize = 160;
-/// Largest file that is searched for paths, in bytes.
+/// Largest file that `may_need_rest` searches for paths with `..`, in bytes.
 const MAX_SEARCHED_BYTES: u64 = 1 << 20;
 
 /// Downloads a commit, and adds its author and its subject. Returns the directory with its files, which lasts
@@ -67,17 +67,20 @@ async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, Att
     let mut lines = described.lines();
     commit.author = clean_text(lines.next().unwrap_or_default(), MAX_AUTHOR_LENGTH);
     commit.subject = clean_text(lines.next().unwrap_or_default(), MAX_SUBJECT_LENGTH);
-    let mut count = 0;
-    download_submodules(git, &server, &repository, &mut count).await?;
-    if !spec.directory.is_empty() {
-        let directory = repository.files.join(&spec.directory);
-        let has_given_path =
-            spec.files.iter().chain(&spec.env_files).any(|file| has_parent_path(file.as_bytes()));
-        if has_given_path || run_blocking(move || Ok(may_need_rest(&directory))).await? {
-            select_files(&repository, "")?;
-            git.run(&server, Some(&repository), &["read-tree", "-mu", "HEAD"], TIMEOUT).await?;
-            download_submodules(git, &server, &repository, &mut count).await?;
-        }
+    let mut submodule_count = 0;
+    download_submodules(git, &server, &repository, &mut submodule_count).await?;
+    if spec.directory.is_empty() {
+        return Ok(repository.files);
+    }
+    // Only one directory is checked out. Add the rest if the source's settings or the project's files may
+    // lead out of it.
+    let directory = repository.files.join(&spec.directory);
+    let settings_name_parent =
+        spec.files.iter().chain(&spec.env_files).any(|file| has_parent_path(file.as_bytes()));
+    if settings_name_parent || run_blocking(move || Ok(may_need_rest(&directory))).await? {
+        select_files(&repository, "")?;
+        git.run(&server, Some(&repository), &["read-tree", "-mu", "HEAD"], TIMEOUT).await?;
+        download_submodules(git, &server, &repository, &mut submodule_count).await?;
     }
     Ok(repository.files)
 }
@@ -90,8 +93,11 @@ async fn download(
     commit: &str,
     directory: &str,
 ) -> Result<(), AttemptError> {
-    // Each way downloads more than the one before. With the filter, the checkout gets the contents that it
-    // needs. Old servers, and servers that only serve files, send nothing but whole branches and tags.
+    // The ways are tried in this order, until the server supports one. Each downloads more than the one
+    // before:
+    // 1. The commit without file contents. The checkout then fetches only the contents that it needs.
+    // 2. The whole commit.
+    // 3. All branches and tags. Old servers, and servers that only serve static files, support nothing else.
     let ways: [&[&str]; 3] = [
         &["--filter=blob:none", "--depth=1", "origin", commit],
         &["--depth=1", "origin", commit],
@@ -99,7 +105,7 @@ async fn download(
     ];
     let mut result = Ok(());
     // The filter saves nothing if all files are needed.
-    let first_way = usize::from(directory.is_empty());
+    let first_way = if directory.is_empty() { 1 } else { 0 };
     for way in ways.into_iter().skip(first_way) {
         result = download_by(git, server, repository, commit, directory, way).await;
         let is_unsupported = |text: &String| text.contains("unadvertised object") || text.contains("shallow");
@@ -121,6 +127,7 @@ async fn download_by(
     way: &[&str],
 ) -> Result<(), AttemptError> {
     fs::create_dir_all(&repository.files).map_err(AttemptError::transient)?;
+    // A SHA-256 id has 64 hex digits.
     let format = if commit.len() == 64 { "--object-format=sha256" } else { "--object-format=sha1" };
     let place = Some(repository);
     git.run(server, place, &["init", "--quiet", "--template=", format], TIMEOUT).await?;
@@ -133,7 +140,8 @@ async fn download_by(
     git.run(server, place, &["checkout", "--quiet", "--force", "--detach", commit], TIMEOUT).await.map(drop)
 }
 
-/// Limits the files of a repository to a directory. An empty one means all.
+/// Writes the pattern of a sparse checkout, which limits the files to a directory. An empty `directory` means
+/// all files.
 fn select_files(repository: &Repository, directory: &str) -> Result<(), AttemptError> {
     let mut escaped = String::new();
     for c in directory.chars() {
@@ -156,8 +164,11 @@ struct Submodule {
     commit: String,
 }
 
-/// Downloads the submodules among the files. It does not use `git submodule`, which would contact servers
-/// without checking the user's permission for them.
+/// Downloads the submodules within the checked-out files, including nested ones. `count` is the number of
+/// submodules that this checkout has downloaded so far.
+///
+/// It does not use `git submodule`, which would contact servers without checking the user's permission for
+/// them.
 async fn download_submodules(
     git: &Git,
     server: &Server,
@@ -191,8 +202,10 @@ async fn download_submodules(
     Ok(())
 }
 
-/// Downloads one submodule, and returns the server and the address that have worked. For an SSH address at
-/// the host of the source, the token comes first, because GitHub allows a deploy key for only one repository.
+/// Downloads one submodule, and returns the server and the address that have worked.
+///
+/// If the submodule has an SSH address at the host of the source, HTTP with the source's token is tried
+/// first. The deploy key would fail at GitHub, which allows it for only one repository.
 async fn download_submodule(
     git: &Git,
     repository: &Repository,
@@ -210,7 +223,7 @@ async fn download_submodule(
         return download_from(remote).await;
     };
     match download_from(over_http).await {
-        // The token may be limited to the source's own repository.
+        // The token may be limited to the source's own repository, so try SSH too.
         Err(first) => download_from(remote)
             .await
             .map_err(|second| AttemptError::Transient(format!("{first}; {second}"))),
@@ -218,6 +231,8 @@ async fn download_submodule(
     }
 }
 
+/// Returns the submodules of a repository that are checked out, but not downloaded yet. `parent` is the
+/// address of the repository, against which relative addresses are resolved.
 async fn list_submodules(
     git: &Git,
     server: &Server,
@@ -225,24 +240,27 @@ async fn list_submodules(
     parent: &Remote,
 ) -> Result<Vec<Submodule>, AttemptError> {
     let tree = git.run(server, Some(repository), &["ls-tree", "-r", "-d", "-z", "HEAD"], TIMEOUT).await?;
-    // The checkout has created an empty directory for each submodule. A link on its path could lead anywhere.
+    // The checkout has created an empty directory for each submodule. A path with a symbolic link is skipped,
+    // because it could lead out of the checkout.
     let is_empty = |path: &Path| {
         path.canonicalize().is_ok_and(|real| real == path)
             && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
     };
-    // Git lists submodules with the mode 160000.
+    // Git lists a submodule as `160000 commit ID<tab>PATH`.
     let entries = tree.split('\0').filter_map(|entry| entry.strip_prefix("160000 commit ")?.split_once('\t'));
-    let links: Vec<(&str, &str)> =
+    let commits_and_paths: Vec<(&str, &str)> =
         entries.filter(|(_, path)| is_empty(&repository.files.join(path))).collect();
-    if links.is_empty() {
+    if commits_and_paths.is_empty() {
         return Ok(Vec::new());
     }
     let list = ["config", "--no-includes", "--null", "--blob", "HEAD:.gitmodules", "--list"];
     let listed = git.run(server, Some(repository), &list, TIMEOUT).await?;
+    // Each entry is `KEY<newline>VALUE`, with keys such as `submodule.NAME.path` and `submodule.NAME.url`.
     let settings: BTreeMap<&str, &str> =
         listed.split('\0').filter_map(|entry| entry.split_once('\n')).collect();
     let mut found = Vec::new();
-    for (commit, path) in links {
+    for (commit, path) in commits_and_paths {
+        // Find `submodule.NAME` by the path.
         let section = settings
             .iter()
             .filter(|(_, value)| **value == path)
@@ -266,8 +284,10 @@ fn has_parent_path(text: &[u8]) -> bool {
 }
 
 /// Returns whether a project may name files outside of its directory, so that the rest of the repository is
-/// needed. A file that is missing in the checkout would be taken for data of a node.
+/// needed. When in doubt it returns true, because a mount whose source is missing would be treated as data on
+/// a node.
 fn may_need_rest(directory: &Path) -> bool {
+    // The directory is missing, or its path has a link.
     if !directory.canonicalize().is_ok_and(|real| real == directory) {
         return true;
     }
@@ -289,6 +309,7 @@ fn reset_modes(files: &Path) -> io::Result<()> {
     for entry in WalkDir::new(files) {
         let entry = entry?;
         let mode = entry.metadata()?.permissions().mode() & 0o7777;
+        // Git records only whether the owner may execute a file. Directories have that bit too.
         let usual = if mode & 0o100 == 0 { 0o644 } else { 0o755 };
         if mode != usual && !entry.path_is_symlink() {
             fs::set_permissions(entry.path(), Permissions::from_mode(usual))?;
@@ -297,7 +318,8 @@ fn reset_modes(files: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns when a download has to stop, because it is too large or the disk nearly full.
+/// Polls the size of a download. Returns only when the download has to stop, because it is too large or the
+/// disk is nearly full.
 async fn watch_size(directory: &Path) -> AttemptError {
     loop {
         let directory = directory.to_owned();

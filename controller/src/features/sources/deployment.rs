@@ -1,7 +1,7 @@
 //! Deploys one commit of a Git source to its stack. An attempt has these steps:
 //!
 //! 1. Download the commit, load its Compose files, and build its images.
-//! 2. Stop if the stack's fingerprint has not changed.
+//! 2. Stop if the *fingerprint* (a digest of the resulting spec) is the same as that of the running commit.
 //! 3. Pin the images to digests, and make the plan. Stop if the plan needs an approval that it lacks.
 //! 4. Apply the stack, with the permissions of the source's author.
 //!
@@ -80,6 +80,8 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
         let mut commit = deployment.commit.clone();
         let Err(error) = attempt.deploy(&mut commit).await else { return };
         let message = clean_text(&error.to_string(), MAX_MESSAGE_LENGTH);
+        // Record the error. `Delay` keeps the deployment in preparation, and `Refuse` ends it, which also
+        // ends this loop. The same transient error is recorded only once.
         let step = match error {
             AttemptError::Transient(_) if message == deployment.message => None,
             AttemptError::Transient(_) => Some(DeploymentStep::Delay { commit, message }),
@@ -90,11 +92,13 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
         {
             tracing::debug!(stack = &*name, %error, "cannot record the trouble of a deployment; trying again");
         }
+        // The delay is a quarter of the time for which the attempts have failed.
         tokio::time::sleep((began.elapsed() / 4).clamp(MIN_DELAY, MAX_DELAY)).await;
     }
 }
 
 impl Attempt<'_> {
+    /// Proposes the next step of the deployment.
     async fn take_step(&self, step: DeploymentStep) -> Result<(), AttemptError> {
         let change = SourceChange::Advance {
             stack: self.name.to_owned(),
@@ -104,13 +108,16 @@ impl Attempt<'_> {
         propose(self.core, self.source, change, None).await.map_err(AttemptError::transient)
     }
 
-    fn describe_purpose(&self, commit: &Commit) -> Delegation {
+    /// Returns the context for API calls in the name of the source's author: the text for the audit log, and
+    /// the confinement of a preview.
+    fn create_delegation(&self, commit: &Commit) -> Delegation {
         let source = self.source.name.clone();
-        let purpose = Delegation::new(format!("source {source}: {}", commit.describe()));
+        let delegation = Delegation::new(format!("source {source}: {}", commit.describe()));
         let preview = self.is_preview().then(|| Preview { source, stack: self.name.to_owned() });
-        Delegation { preview, ..purpose }
+        Delegation { preview, ..delegation }
     }
 
+    /// The main stack has the name of its source. All other stacks are previews.
     fn is_preview(&self) -> bool {
         *self.source.name != *self.name
     }
@@ -118,6 +125,8 @@ impl Attempt<'_> {
     /// Takes the deployment to its next state. Adds to `commit` what the download tells about it.
     async fn deploy(&self, commit: &mut Commit) -> Result<(), AttemptError> {
         let Attempt { core, source, name, deployment, .. } = *self;
+        // Step 1. A download needs a permit of the user's share of the leader's capacity, and a global
+        // permit.
         let share = core
             .extension::<SourceWork>()
             .shares
@@ -126,13 +135,16 @@ impl Attempt<'_> {
         let permit = (share.files.acquire().await, core.extension::<SourceWork>().downloads.acquire().await);
         let checkout = Arc::new(Checkout::new(check_out(&git, commit).await?, name));
         drop(permit);
-        let client = create_client(core, &source.author, self.describe_purpose(commit));
+        let client = create_client(core, &source.author, self.create_delegation(commit));
         let (mut stack, mut prepared) = self.load(&client, &share, &checkout, commit).await?;
+        // This deletes the checkout.
         drop(git);
+        // Step 2.
         if self.stack.is_unchanged_by(deployment, &prepared.fingerprint) {
             let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
             return self.take_step(step).await;
         }
+        // Step 3.
         self.pin_images(&client, &mut stack.spec).await?;
         client.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
@@ -145,6 +157,8 @@ impl Attempt<'_> {
                 .map_err(wharf_client::Error::from)?;
             return self.take_step(DeploymentStep::Wait { prepared, plan }).await;
         }
+        // Step 4. The command that applies the stack is wrapped in a step of the deployment, so that both are
+        // committed in one Raft entry.
         let stack_name = name.to_owned();
         let number = deployment.number;
         let enclose = move |command: Command| -> Command {
@@ -152,8 +166,8 @@ impl Attempt<'_> {
                 Box::new(DeploymentStep::Apply { prepared: prepared.clone(), command: Box::new(command) });
             SourceChange::Advance { stack: stack_name.clone(), number, step }.into()
         };
-        let purpose = Delegation { enclose: Some(Box::new(enclose)), ..self.describe_purpose(commit) };
-        Ok(create_client(core, &source.author, purpose).apply_stack(stack.spec, plan.version).await?)
+        let delegation = Delegation { enclose: Some(Box::new(enclose)), ..self.create_delegation(commit) };
+        Ok(create_client(core, &source.author, delegation).apply_stack(stack.spec, plan.version).await?)
     }
 
     /// Classifies the error of a plan. The refusal of a preview is transient while a commit of the main stack
@@ -191,6 +205,7 @@ impl Attempt<'_> {
         let permit = share.files.acquire().await;
         let mut stack = load_project(request).await?;
         drop(permit);
+        // A preview has its own decryption keys and its own networks.
         let (keys, mut warnings) = if self.is_preview() {
             (
                 Keys::of_previews(&self.source.name),
@@ -207,26 +222,27 @@ impl Attempt<'_> {
         let builds = builder.build_images(&mut stack).await?;
         // The text of the Compose files is not part of the fingerprint. Otherwise, a commit that only changes
         // a comment would be applied, and undo manual changes of the stack.
-        let mut meaning = stack.spec.clone();
-        if let Some(project) = &mut meaning.project {
+        let mut compared_spec = stack.spec.clone();
+        if let Some(project) = &mut compared_spec.project {
             project.listing = None;
             project.chunks = BTreeMap::new();
         }
-        let fingerprint = vault_key.digest("source/stack", &meaning.encode_to_vec());
+        let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
         let changes = limit_lines(warnings.iter());
         Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
     }
 
-    /// Returns the images that need no new build, by the digests of their inputs. Images of earlier
-    /// deployments are reused only while a version of a service uses them, because the registry keeps only
-    /// those. This deployment's own images are always reused, because its plan may have been approved with
-    /// them.
+    /// Returns the images that need no new build, by the digests of their inputs:
+    ///
+    /// * Images of earlier deployments, if a template of a service still uses them. The registry keeps only
+    ///   those. A deployment that a user has requested reuses none of them.
+    /// * Images that this deployment has already built, because its plan may have been approved with them.
     fn list_earlier_builds(&self, state: &State) -> BTreeMap<String, String> {
         let templates = state.services_of(self.name).flat_map(|service| service.templates.values());
-        let kept: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
+        let in_use: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
         let earlier =
             self.stack.deployments.iter().chain(&self.stack.running).flat_map(|earlier| &earlier.builds);
-        let usable = earlier.filter(|(_, image)| kept.contains(image) && !self.deployment.is_requested);
+        let usable = earlier.filter(|(_, image)| in_use.contains(image) && !self.deployment.is_requested);
         usable.chain(&self.deployment.builds).map(|(key, image)| (key.clone(), image.clone())).collect()
     }
 
@@ -237,6 +253,8 @@ impl Attempt<'_> {
         let current = CurrentImages::fetch(client, self.name).await?;
         let default_registry = state.default_registry();
         let mut problems = Vec::new();
+        // A name without a registry is looked up in the cluster's own registry first, and otherwise gets the
+        // default registry. It is a problem if this moves the image of a service to another registry.
         let short_names = ShortNames::find(spec);
         if let Some(host) = find_image_store(&state) {
             let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
@@ -246,17 +264,20 @@ impl Attempt<'_> {
         let registries: Vec<v1::Registry> =
             state.registries().map(|registry| crate::access::views::convert_registry(registry)).collect();
         problems.extend(short_names.list_moves(spec, &current, &registries));
-        let mut unpinned = images::list_unpinned(spec);
-        unpinned.retain_mut(|Image { service, container }| {
+        let mut unpinned = Vec::new();
+        for image in images::list_unpinned(spec) {
+            let Image { service, container } = image;
             let kept =
                 if self.deployment.is_requested { None } else { current.find(service, &container.image) };
             if let Some(kept) = kept {
                 container.image.clone_from(kept);
+            } else if container.pull_policy != PullPolicy::Never.keyword() {
+                unpinned.push(Image { service, container });
             }
-            kept.is_none() && container.pull_policy != PullPolicy::Never.keyword()
-        });
+        }
         problems.extend(images::pin_images(unpinned, &current, client).await);
-        // A pipeline may still be building the image.
+        // A problem is harmless if the service can keep its current image. Other problems are transient,
+        // because a CI pipeline may still be building the image.
         match problems.into_iter().find(|problem| !problem.keeps_current) {
             Some(problem) => {
                 Err(AttemptError::Transient(format!("service {}: {}", problem.service, problem.cause)))
@@ -265,7 +286,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns whether somebody has approved a plan with the same changes. Their tasks may go to other nodes.
+    /// Returns whether somebody has approved a plan with the same changes. The numbers and the placement of
+    /// the affected tasks are ignored.
     fn is_approved(&self, plan: &PlanStackResponse) -> Result<bool, AttemptError> {
         let Some(approved) = &self.deployment.plan else { return Ok(false) };
         let approved = self.core.vault.decrypt_plan(&self.core.published.state(), self.name, approved);
@@ -277,7 +299,8 @@ impl Attempt<'_> {
     }
 }
 
-/// Returns a line for each change and note of a plan. It names settings, and no values.
+/// Returns a line for each change and note of a plan. A line names the changed settings, but not their
+/// values: `update shop/web: image, environment`.
 fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
     let services = plan.changes.iter().filter(|change| change.action != "unchanged").map(|change| {
         let mut settings: Vec<&str> =
@@ -296,7 +319,7 @@ fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
     services.chain(objects).chain(notes).collect()
 }
 
-/// Returns the beginnings of the first texts, which is what the state keeps.
+/// Shortens texts for the state: it keeps the beginning of the first line of the first `MAX_CHANGES` texts.
 fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
     lines.map(|line| clean_text(line, MAX_CHANGE_LENGTH)).collect()

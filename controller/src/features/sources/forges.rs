@@ -1,5 +1,5 @@
-//! Webhooks and commit statuses of the servers of repositories: GitHub, GitLab, Gitea or Forgejo, and
-//! Bitbucket.
+//! Integration with *forges*, the services that host Git repositories: GitHub, GitLab, Gitea or Forgejo, and
+//! Bitbucket. A *source* is a repository from which a stack is deployed.
 //!
 //! * `webhooks`: receives the calls that make a source poll its repository sooner
 //! * `statuses`: the leader's loop that shows the results of deployments at their commits; `api`: its

@@ -3,11 +3,13 @@
 //! The repository and its address come from users, so `git` is confined. It gets no configuration, keys or
 //! variables of the controller, never prompts, and has limits on memory, time and output. `Git::connect`
 //! checks the user's permission for a server, and returns the settings that pin `git` to that server's
-//! checked addresses. `Git::run` runs one command with these settings.
+//! checked addresses, so that a second DNS lookup cannot lead elsewhere. `Git::run` runs one command with
+//! these settings.
 
 use std::{
     fs::{File, Permissions},
     io::{self, Write},
+    net::{IpAddr, SocketAddr},
     os::{fd::AsRawFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
     process::Stdio,
@@ -97,7 +99,7 @@ struct ProcessGroup(Option<Pid>);
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
-            // They may have ended just now.
+            // This fails if the processes have ended just now.
             let _ = kill_process_group(leader, Signal::KILL);
         }
     }
@@ -127,7 +129,7 @@ pub(super) struct Git {
     /// Address of the source's repository.
     pub(super) remote: Remote,
     pub(super) home: Scratch,
-    /// File in memory with the private key, which so reaches no disk.
+    /// File in memory with the private key, so that the key is never written to a disk.
     deploy_key: File,
 }
 
@@ -163,7 +165,8 @@ impl Git {
         std::fs::read_to_string(self.home.path().join("known_hosts")).map_err(AttemptError::transient)
     }
 
-    /// Checks that the source may make this controller contact the server of a repository.
+    /// Checks that the source may make this controller contact the server of a repository, and returns the
+    /// settings for that server. It opens no connection yet.
     pub(super) async fn connect(&self, remote: &Remote) -> Result<Server, AttemptError> {
         let state = self.core.published.state();
         let Remote { host, port, .. } = remote;
@@ -173,6 +176,8 @@ impl Git {
         let stack = if is_own_host { &*self.source.name } else { self.stack.as_str() };
         let rights = self.source.find_rights(&state, stack);
         let admitted = outgoing::admit(&state, &rights, Some(stack), host, *port).await;
+        // `pinned` are the only addresses that may be used. It is empty if the user may connect to any
+        // address.
         let mut pinned = admitted.map_err(AttemptError::transient)?.pinned;
         // Prefer IPv4, because more machines have a route for it.
         pinned.sort_by_key(|address| !address.is_ipv4());
@@ -182,34 +187,59 @@ impl Git {
             variables: Vec::new(),
         };
         if remote.scheme == Scheme::Ssh {
-            let alias = remote.name_known_host();
-            let is_known =
-                self.read_known_hosts()?.lines().any(|line| line.split(' ').next() == Some(alias.as_str()));
-            let process = Path::new("/proc/self").canonicalize().map_err(AttemptError::transient)?;
-            // `git` runs the command with a shell, in the home directory or in a checkout.
-            let command = format!(
-                "ssh {SSH_OPTIONS} -i {}/fd/{} -o \"UserKnownHostsFile=\\\"$HOME/known_hosts\\\"\" -o 'HostKeyAlias={alias}' \
-                 -o StrictHostKeyChecking={} -o HostName={}",
-                process.display(),
-                self.deploy_key.as_raw_fd(),
-                if is_known { "yes" } else { "accept-new" },
-                pinned.first().map_or_else(|| host.clone(), |address| address.ip().to_string()),
-            );
+            let command = self.create_ssh_command(remote, pinned.first())?;
             server.variables.extend([("GIT_SSH_COMMAND", command), ("GIT_SSH_VARIANT", "ssh".to_owned())]);
-            return Ok(server);
+        } else {
+            self.add_http_settings(&mut server, &pinned).await?;
         }
+        Ok(server)
+    }
+
+    /// Returns the command with which `git` runs `ssh`. The key of an unknown server is accepted, and
+    /// `store_host_keys` stores it afterwards.
+    fn create_ssh_command(
+        &self,
+        remote: &Remote,
+        pinned: Option<&SocketAddr>,
+    ) -> Result<String, AttemptError> {
+        let alias = remote.name_known_host();
+        let is_known =
+            self.read_known_hosts()?.lines().any(|line| line.split(' ').next() == Some(alias.as_str()));
+        // `ssh` reads the deploy key from this process, as `/proc/PID/fd/NUMBER`.
+        let process = Path::new("/proc/self").canonicalize().map_err(AttemptError::transient)?;
+        // `git` runs the command with a shell, in the home directory or in a checkout, so its paths are
+        // absolute.
+        Ok(format!(
+            "ssh {SSH_OPTIONS} -i {}/fd/{} -o \"UserKnownHostsFile=\\\"$HOME/known_hosts\\\"\" -o 'HostKeyAlias={alias}' \
+             -o StrictHostKeyChecking={} -o HostName={}",
+            process.display(),
+            self.deploy_key.as_raw_fd(),
+            if is_known { "yes" } else { "accept-new" },
+            pinned.map_or_else(|| remote.host.clone(), |address| address.ip().to_string()),
+        ))
+    }
+
+    /// Adds the CA file, the pinned addresses and the token for a server with HTTP or HTTPS.
+    async fn add_http_settings(
+        &self,
+        server: &mut Server,
+        pinned: &[SocketAddr],
+    ) -> Result<(), AttemptError> {
+        let is_own_host = server.remote.host == self.remote.host;
         if is_own_host && !self.source.ca_pem.is_empty() {
             server.settings.push(format!("http.sslCAInfo={}", self.home.path().join("ca.pem").display()));
         }
         if pinned.is_empty() {
+            // An HTTP proxy resolves the name itself, so it can only be used if all addresses are allowed.
             let proxies = PROXY_VARIABLES.iter().filter_map(|name| Some((*name, std::env::var(name).ok()?)));
             server.variables.extend(proxies);
-        } else if host.parse::<std::net::IpAddr>().is_err() {
-            self.check_pinning(&server).await?;
+        } else if server.remote.host.parse::<IpAddr>().is_err() {
+            self.check_pinning(server).await?;
             let addresses = pinned.iter().map(|address| match address.ip() {
-                std::net::IpAddr::V4(address) => address.to_string(),
-                std::net::IpAddr::V6(address) => format!("[{address}]"),
+                IpAddr::V4(address) => address.to_string(),
+                IpAddr::V6(address) => format!("[{address}]"),
             });
+            let Remote { host, port, .. } = &server.remote;
             server
                 .settings
                 .push(format!("http.curloptResolve={host}:{port}:{}", Vec::from_iter(addresses).join(",")));
@@ -218,7 +248,7 @@ impl Git {
         // users of the machine can read arguments.
         let token = read_secret(&self.core, &self.source, SourceSecret::Token)?;
         if let Some(token) = token
-            && remote.has_same_server(&self.remote)
+            && server.remote.has_same_server(&self.remote)
         {
             let user = if self.source.spec.user.is_empty() { TOKEN_USER } else { &self.source.spec.user };
             let login = BASE64_STANDARD.encode([user.as_bytes(), b":", &token].concat());
@@ -228,13 +258,14 @@ impl Git {
                 ("GIT_CONFIG_VALUE_0", format!("Authorization: Basic {login}")),
             ]);
         }
-        Ok(server)
+        Ok(())
     }
 
     /// Fails if `git` is too old to connect to given addresses. It would then resolve the server's name
     /// again, and could get an address that was not checked.
     async fn check_pinning(&self, server: &Server) -> Result<(), AttemptError> {
         let version = self.run(server, None, &["version"], Duration::from_secs(60)).await?;
+        // `git version 2.39.5` becomes `[2, 39]`.
         let numbers: Vec<u32> =
             version.split([' ', '.']).filter_map(|part| part.parse().ok()).take(2).collect();
         if numbers.as_slice() >= PINNING_VERSION.as_slice() {
@@ -275,7 +306,8 @@ impl Git {
             Some(Repository { data, files }) => {
                 command.env("GIT_DIR", data).env("GIT_WORK_TREE", files).current_dir(files)
             }
-            // The data directory may be within a repository, whose settings would apply.
+            // The controller's data directory may be within a Git repository. The ceiling keeps `git` from
+            // using its settings.
             None => command.env("GIT_CEILING_DIRECTORIES", home.parent().unwrap_or(home)).current_dir(home),
         };
         let finished = tokio::time::timeout(limit, read_output(command)).await;
@@ -284,8 +316,8 @@ impl Git {
         }
         let remote = &server.remote;
         match finished {
-            Ok(Ok(Ok(output))) => Ok(output),
-            Ok(Ok(Err(errors))) => Err(AttemptError::Transient(self.explain(remote, &errors))),
+            Ok(Ok(Exit::Success { output })) => Ok(output),
+Ok(Ok(Exit::Failure { errors })) => Err(AttemptError::Transient(self.explain(remote, &errors))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Err(AttemptError::Transient(
                 "the leader lacks the program git; install it on all controllers: apt-get install git openssh-client".to_owned(),
             )),
@@ -356,8 +388,14 @@ fn read_secret(core: &Core, source: &Source, secret: SourceSecret) -> Result<Opt
     read.map_err(|status| AttemptError::transient(status.message()))
 }
 
-/// Returns the output of a command, or its errors if it fails.
-async fn read_output(mut command: Command) -> io::Result<Result<String, String>> {
+/// End of a command, with its standard output or its standard error.
+enum Exit {
+    Success { output: String },
+    Failure { errors: String },
+}
+
+/// Runs a command with limited memory and output.
+async fn read_output(mut command: Command) -> io::Result<Exit> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
     let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
@@ -375,7 +413,7 @@ async fn read_output(mut command: Command) -> io::Result<Result<String, String>>
         tokio::try_join!(read_limited(stdout, MAX_OUTPUT), read_limited(stderr, MAX_ERRORS))?;
     let status = child.wait().await?;
     group.0 = None;
-    Ok(if status.success() { Ok(output) } else { Err(errors) })
+    Ok(if status.success() { Exit::Success { output } } else { Exit::Failure { errors } })
 }
 
 /// Reads a pipe to its end. Fails at the limit, so that a truncated list of branches is never taken as

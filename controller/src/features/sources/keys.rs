@@ -1,4 +1,5 @@
-//! Creates the deploy keys of sources, and the secrets of their webhooks.
+//! Creates the SSH deploy keys and the webhook secrets for sources, the Git repositories from which stacks
+//! are deployed.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::{
@@ -42,7 +43,8 @@ pub(super) fn create_deploy_key(source: &str) -> Result<DeployKey, Status> {
         Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|error| Status::internal(error.to_string()))?;
     let point: &[u8] = pair.public_key().as_ref();
     let public = encode_fields(&[KEY_TYPE.as_bytes(), point]);
-    // Two equal numbers show that the right passphrase was used. This key has none.
+    // The private part begins with two equal 32-bit numbers, which show that the right passphrase was used.
+    // This key has no passphrase, so both can be zero.
     let mut private = vec![0_u8; 8];
     private.extend(encode_fields(&[
         KEY_TYPE.as_bytes(),
@@ -50,9 +52,11 @@ pub(super) fn create_deploy_key(source: &str) -> Result<DeployKey, Status> {
         &[seed.as_slice(), point].concat(),
         comment.as_bytes(),
     ]));
+    // Pad to a multiple of 8 bytes with 1, 2, 3 and so on.
     let padding = private.len().next_multiple_of(8) - private.len();
     private.extend((1..8_u8).take(padding));
     let mut file = b"openssh-key-v1\0".to_vec();
+    // No cipher, no key derivation and no options for it. Then the number of keys.
     file.extend(encode_fields(&[b"none", b"none", b""]));
     file.extend(1_u32.to_be_bytes());
     file.extend(encode_fields(&[&public, &private]));

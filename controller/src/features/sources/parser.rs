@@ -44,7 +44,7 @@ enum Question {
     Build(Box<BuildRequest>),
 }
 
-/// Images of a build, or the reason why the files are invalid.
+/// Images of a build (empty for a project), or the reason why the files are invalid.
 type Answer = Result<BTreeSet<String>, String>;
 
 /// Reads a question about the files of a commit from standard input, and writes the answer to standard
@@ -53,7 +53,7 @@ type Answer = Result<BTreeSet<String>, String>;
 /// # Errors
 /// If the limits cannot be set, the stack is too large, or the controller has left.
 pub fn run_source_parser() -> io::Result<()> {
-    // A core dump would contain the variables of the source.
+    // Core dumps are disabled, because they would contain the project's variables, which can be secret.
     for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
@@ -61,6 +61,7 @@ pub fn run_source_parser() -> io::Result<()> {
     io::stdin().read_to_end(&mut input)?;
     let answer: Answer = match serde_json::from_slice(&input)? {
         Question::Project(request) => match request.load() {
+            // Exiting without an answer tells the parent that a limit is reached.
             Ok(stack) if stack.spec.encoded_len() > MAX_STACK_BYTES => {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
@@ -79,6 +80,7 @@ pub fn run_source_parser() -> io::Result<()> {
 /// Loads a project within this process, after the parser has shown that it stays within the limits.
 pub(super) async fn load_project(request: ProjectRequest) -> Result<Stack, AttemptError> {
     ask(&Question::Project(Box::new(request.clone())), "Compose project").await?;
+    // The permit moves to the thread, so that it is held until the work ends, even if this future is dropped.
     let permit = PARSER_PERMIT.acquire().await;
     run_blocking(move || {
         let _permit = permit;
@@ -92,6 +94,7 @@ pub(super) async fn list_used_images(request: &BuildRequest) -> Result<BTreeSet<
     ask(&Question::Build(Box::new(request.clone())), "Dockerfile").await
 }
 
+/// Runs the parser. `subject` names the parsed file in errors. A timeout counts as a reached limit.
 async fn ask(question: &Question, subject: &str) -> Result<BTreeSet<String>, AttemptError> {
     let _permit = PARSER_PERMIT.acquire().await;
     match timeout(TIMEOUT, start_parser(question)).await.unwrap_or(Ok(None)) {
@@ -107,7 +110,7 @@ async fn ask(question: &Question, subject: &str) -> Result<BTreeSet<String>, Att
     }
 }
 
-/// Returns `None` if the parser has reached a limit.
+/// Returns `None` if the parser has ended without an answer, which means that it has reached a limit.
 async fn start_parser(question: &Question) -> io::Result<Option<Answer>> {
     // This path is the running program, also after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");

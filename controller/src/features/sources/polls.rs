@@ -12,7 +12,9 @@ use tokio::{
 };
 use tonic::Status;
 
-use super::{AttemptError, MAX_MESSAGE_LENGTH, SourceWork, clean_text, find_rights, git::Git, propose};
+use super::{
+    AttemptError, AuditedAction, MAX_MESSAGE_LENGTH, SourceWork, clean_text, find_rights, git::Git, propose,
+};
 use crate::core::{Core, propose::WriteError};
 use wharf_cluster::{
     command::{PollResult, SourceChange},
@@ -24,15 +26,17 @@ use wharf_cluster::{
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Poll interval during the first `RETRY_TIME` of a failure, when the user is probably adding the deploy key.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for which a failure is new.
+/// Time for which a failure counts as new.
 const RETRY_TIME: Duration = Duration::from_secs(5 * 60);
 /// Longest time for a server to list its references.
 const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for which the default branch is taken as known while no branch changes.
 const DEFAULT_BRANCH_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Cached listing that includes the default branch. A server names that branch only in a listing of all
-/// references, including those of pull requests. So this listing is reused while the branches have not
+/// Cached listing of the references, which includes the name of the default branch.
+///
+/// A server names the default branch only in a listing of all references, and that is large because it
+/// includes pull requests. So later polls list only the branches, and reuse this listing if they have not
 /// changed.
 struct FullListing {
     spec: SourceSpec,
@@ -71,7 +75,7 @@ pub(super) async fn poll_now(core: &Core, name: &str, limit: Duration) {
     let asked = Instant::now();
     let mut recorded = signals.recorded.subscribe();
     signals.requested.notify_one();
-    // A slow server delays the poll, and not the caller.
+    // If the server is slow, the caller continues without the result.
     let _ = timeout(limit, recorded.wait_for(|began| *began > asked)).await;
 }
 
@@ -103,12 +107,14 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
         let interval = source.spec.interval.to_duration();
         let interval = if is_failure_new { interval.min(RETRY_INTERVAL) } else { interval };
         tokio::select! {
-            () = signals.requested.notified() => last_full = None,
-            () = sleep_until(began + interval) => {}
-        }
+                    // A requested poll does not use the cache, so that it also sees a new default branch.
+        () = signals.requested.notified() => last_full = None,
+                    () = sleep_until(began + interval) => {}
+                }
     }
 }
 
+/// Lists the branches and tags of a source's repository. Uses and updates the cache `last_full`.
 async fn list_references(
     core: &Arc<Core>,
     source: &Arc<Source>,
@@ -116,6 +122,7 @@ async fn list_references(
 ) -> Result<Listing, AttemptError> {
     let rights = find_rights(&core.published.state(), source, &source.name)?;
     let share = core.extension::<SourceWork>().shares.find(source, &rights);
+    // The limit of the user comes before the global limit, so that one user cannot fill the global queue.
     let _user_permit = share.polls.acquire().await;
     let _permit = core.extension::<SourceWork>().polls.acquire().await;
     let git = Git::new(core, source, &source.name)?;
@@ -131,12 +138,16 @@ async fn list_references(
     let arguments = list_poll_arguments(&source.spec);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let listing = Listing::parse(&git.run(&server, None, &arguments, POLL_TIMEOUT).await?);
-    let remember =
-        || FullListing { spec: source.spec.clone(), listing: listing.clone(), time: Instant::now() };
-    *last_full = listing.head.is_some().then(remember);
+    // Only a listing that names the default branch (`head`) is cached.
+    *last_full = if listing.head.is_some() {
+        Some(FullListing { spec: source.spec.clone(), listing: listing.clone(), time: Instant::now() })
+    } else {
+        None
+    };
     Ok(listing)
 }
 
+/// Proposes the result of a poll, if it changes the source.
 async fn record(
     core: &Core,
     source: &Source,
@@ -144,28 +155,38 @@ async fn record(
 ) -> Result<(), WriteError> {
     let listed = listed.map_err(|error| clean_text(&error.to_string(), MAX_MESSAGE_LENGTH));
     let Some(change) = plan_poll(&core.published.state(), source, listed) else { return Ok(()) };
+    // The change removes the previews that it does not list. That needs an entry in the audit log.
     let gone: Vec<&str> = match &change {
         SourceChange::RecordLook { look: PollResult::Found { stacks, .. }, .. } => {
             source.stacks.keys().map(|name| &**name).filter(|name| !stacks.contains_key(*name)).collect()
         }
         _ => Vec::new(),
     };
-    let audited = (!gone.is_empty())
-        .then(|| ("stack.remove", gone.join(","), "no branch needs this preview".to_owned()));
+    let audited = (!gone.is_empty()).then(|| AuditedAction {
+        action: "stack.remove",
+        stack: gone.join(","),
+        detail: "no branch needs this preview".to_owned(),
+    });
     propose(core, source, change, audited).await
 }
 
-/// Deletes what the former previews of a source have left, as far as that is due.
+/// Deletes the volumes and images of former previews whose retention time has ended.
 async fn clean_up(core: &Core, name: &str) {
     let Some(source) = core.published.state().source(name).cloned() else { return };
     let changes = plan_cleanups(&core.published.state(), &source, core.proposer.now());
     for change in changes {
+        // A clean-up either deletes data or only forgets a preview. Only the deletion is audited: it happens
+        // if the data is still `Kept`, and no stack has that name again.
         let audited = match &change {
             SourceChange::CleanUp { stack, .. }
                 if matches!(source.former_previews.get(stack.as_str()), Some(FormerPreview::Kept(_)))
                     && core.published.state().stack(stack).is_none() =>
             {
-                Some(("source.clean-up", stack.clone(), "deletes the data of this former preview".to_owned()))
+                Some(AuditedAction {
+                    action: "source.clean-up",
+                    stack: stack.clone(),
+                    detail: "deletes the data of this former preview".to_owned(),
+                })
             }
             _ => None,
         };

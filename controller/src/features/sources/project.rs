@@ -1,5 +1,8 @@
 //! Loads the Compose project from the checkout of a Git commit. It reads no file outside of the checkout, and
-//! no environment variable of the controller. A *preview* is the stack of a branch.
+//! no environment variable of the controller.
+//!
+//! A *source* is a Git repository from which a stack is deployed, with its settings and variables. The
+//! source's main stack has the source's name. A *preview* is an additional stack for one branch.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +23,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-/// Beginning of the small files that Git LFS commits in place of large ones.
+/// Beginning of an LFS pointer: the small file that Git LFS commits in place of a large file.
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 /// Largest size of such a file, in bytes.
 pub(super) const MAX_POINTER_BYTES: u64 = 1024;
@@ -29,9 +32,11 @@ const PREVIEW_PREFIX: &str = "PREVIEW_";
 
 /// Files of a commit, as the project of one stack.
 pub(super) struct Checkout {
+    /// Real directory of the checkout on the leader's disk.
     tree: Directory,
-    /// Made-up path under which the loader sees the files. It is the same for all commits and leaders,
-    /// because a mount such as `./data` can become a path on the nodes.
+    /// Made-up path under which the loader sees the files. A relative mount such as `./data` is resolved
+    /// against it, and can become a path on the nodes. So it must be the same for all commits and leaders,
+    /// unlike the real directory.
     root: PathBuf,
 }
 
@@ -40,14 +45,19 @@ pub(super) struct Checkout {
 pub(super) struct ProjectRequest {
     /// Directory of the checkout.
     pub(super) files: PathBuf,
+    /// Name of the source.
     pub(super) source: String,
+    /// Settings of the source.
     pub(super) spec: SourceSpec,
+    /// Name of the main stack or of a preview.
     pub(super) stack: String,
+    /// Id of the commit.
     pub(super) commit: String,
+    /// Variables of the source, for interpolation in the Compose files.
     pub(super) variables: BTreeMap<String, String>,
 }
 
-/// Fails for the pointer of a file in Git LFS. Its content would be deployed in place of the file.
+/// Fails if a file is an LFS pointer. Otherwise, the pointer would be deployed in place of the real content.
 pub(super) fn refuse_pointer(path: &str, content: &[u8]) -> Result<(), AttemptError> {
     if !content.starts_with(LFS_POINTER) {
         return Ok(());
@@ -76,7 +86,8 @@ impl Checkout {
         Ok(self.tree.0.join(self.create_loader().locate(path)?))
     }
 
-    /// Returns a text with the paths that people know from the repository.
+    /// Removes the made-up root and the real directory from the paths in a message, so that they are relative
+    /// to the repository.
     pub(super) fn shorten_paths(&self, text: &str) -> String {
         let shorten = |text: &str, root: &Path| text.replace(&format!("{}/", root.display()), "");
         shorten(&shorten(text, &self.root), &self.tree.0)
@@ -84,50 +95,35 @@ impl Checkout {
 }
 
 impl ProjectRequest {
-    /// Loads the stack, without a limit on memory or time.
+    /// Loads the stack. It has no limit on memory or time, so `parser::load_project` first tries it in a
+    /// child process.
     pub(super) fn load(self) -> Result<Stack, AttemptError> {
-        let ProjectRequest { files, source, spec, stack: name, commit, mut variables } = self;
+        let ProjectRequest { files, source, spec, stack: name, commit, variables } = self;
         let checkout = Checkout::new(files, &name);
         let loader = checkout.create_loader();
-        let preview = find_preview_label(&source, &name);
-        if preview.is_some() {
-            // Whoever can push a branch can read a preview's variables, so it gets only those that are meant
-            // for it.
-            let rename = |(name, value): (String, String)| {
-                Some((name.strip_prefix(PREVIEW_PREFIX)?.to_owned(), value))
-            };
-            variables =
-                variables.into_iter().filter_map(rename).filter(|(name, _)| !name.is_empty()).collect();
-        }
-        variables.insert("WHARF_COMMIT".to_owned(), commit);
-        variables.insert("WHARF_PREVIEW".to_owned(), preview.unwrap_or_default().to_owned());
+        // The part of a preview's name that stands for its branch; `None` for the main stack.
+        let branch_label = find_preview_label(&source, &name);
+        let working_dir = if spec.directory.is_empty() {
+            checkout.root.clone()
+        } else {
+            checkout.root.join(&spec.directory)
+        };
         let mut input = LoadInput {
             files: spec.files.iter().map(PathBuf::from).collect(),
             project_name: Some(name.clone()),
             project_dir: None,
-            working_dir: if spec.directory.is_empty() {
-                checkout.root.clone()
-            } else {
-                checkout.root.join(&spec.directory)
-            },
-            environment: variables,
+            working_dir,
+            environment: create_environment(variables, commit, branch_label),
+            // `None` selects the default, such as `.env`.
             env_files: (!spec.env_files.is_empty())
                 .then(|| spec.env_files.iter().map(PathBuf::from).collect()),
             profiles: spec.profiles.clone(),
         };
-        if input.files.is_empty() {
-            // The file of a parent directory describes another stack, which would replace all services of
-            // this one.
-            let is_own = |file: &PathBuf| file.is_relative() || file.starts_with(&input.working_dir);
-            let found = loader.find_files(&input).filter(|found| found.files.first().is_some_and(is_own));
-            let found = found.ok_or_else(|| {
-                AttemptError::Permanent(format!(
-                    "the commit has no Compose file in /{}; to name one: wharf source set {source} --directory DIRECTORY --file FILE",
-                    spec.directory
-                ))
-            })?;
-            input.files = found.files;
-            input.env_files = found.env_files;
+        if input.files.is_empty() && !add_default_files(&loader, &mut input) {
+            return Err(AttemptError::Permanent(format!(
+                "the commit has no Compose file in /{}; to name one: wharf source set {source} --directory DIRECTORY --file FILE",
+                spec.directory
+            )));
         }
         let mut stack = loader.load_stack(&input).map_err(|error| {
             let cause =
@@ -142,16 +138,63 @@ impl ProjectRequest {
                 "the commit has no services; to remove the stack: wharf down {name}"
             )));
         }
-        stack.spec.project.iter().try_for_each(check_pointers)?;
-        if preview.is_some() {
-            change_spec(&mut stack, |spec| adapt_for_preview(&source, spec))?
-                .map_err(AttemptError::permanent)?;
+        if let Some(project) = &stack.spec.project {
+            check_pointers(project)?;
+        }
+        if branch_label.is_some() {
+            // A preview gets its own host names and ports. This fails if it would share data or requests with
+            // other stacks.
+            let adapted = change_spec(&mut stack, |stack_spec| adapt_for_preview(&source, stack_spec))?;
+            adapted.map_err(AttemptError::permanent)?;
         }
         Ok(stack)
     }
 }
 
-/// Changes the spec of a loaded stack with a function for the cluster's model.
+/// Returns the variables for the interpolation of the Compose files. `branch_label` is set for a preview.
+fn create_environment(
+    source_variables: BTreeMap<String, String>,
+    commit: String,
+    branch_label: Option<&str>,
+) -> BTreeMap<String, String> {
+    let mut environment =
+        if branch_label.is_some() { select_preview_variables(source_variables) } else { source_variables };
+    environment.insert("WHARF_COMMIT".to_owned(), commit);
+    environment.insert("WHARF_PREVIEW".to_owned(), branch_label.unwrap_or_default().to_owned());
+    environment
+}
+
+/// Returns the variables that begin with `PREVIEW_PREFIX`, without that prefix. A preview gets no others,
+/// because whoever can push a branch can read them.
+fn select_preview_variables(source_variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut selected = BTreeMap::new();
+    for (full_name, value) in source_variables {
+        if let Some(name) = full_name.strip_prefix(PREVIEW_PREFIX)
+            && !name.is_empty()
+        {
+            selected.insert(name.to_owned(), value);
+        }
+    }
+    selected
+}
+
+/// Searches for the Compose files as Docker does, and adds them to `input`. Returns false if there are none.
+fn add_default_files(loader: &Loader<'_>, input: &mut LoadInput) -> bool {
+    let Some(found) = loader.find_files(input) else { return false };
+    let Some(first_file) = found.files.first() else { return false };
+    // The search continues in parent directories. But a file there describes another stack, and would replace
+    // all services of this one. Relative paths come from the variable `COMPOSE_FILE`, and are accepted.
+    if first_file.is_absolute() && !first_file.starts_with(&input.working_dir) {
+        return false;
+    }
+    input.files = found.files;
+    input.env_files = found.env_files;
+    true
+}
+
+/// Converts the Protobuf spec of a stack to the cluster's model, lets `change` modify it, and converts it
+/// back. Returns the result of `change`. The project's files are set aside meanwhile, because the model
+/// cannot hold them.
 pub(super) fn change_spec<T>(
     stack: &mut Stack,
     change: impl FnOnce(&mut StackSpec) -> T,
@@ -163,16 +206,29 @@ pub(super) fn change_spec<T>(
     Ok(result)
 }
 
-/// Checks the files that a project reads or mounts.
+/// Fails if a file that the project reads or mounts is an LFS pointer.
 fn check_pointers(project: &v1::Project) -> Result<(), AttemptError> {
-    let listings = project.listing.iter().map(|listing| ("", listing));
-    for (base, listing) in
-        listings.chain(project.trees.iter().map(|(path, listing)| (path.as_str(), listing)))
-    {
-        for entry in listing.entries.iter().filter(|entry| entry.size <= MAX_POINTER_BYTES) {
-            if let Some(content) = entry.chunks.first().and_then(|digest| project.chunks.get(digest)) {
-                refuse_pointer(format!("{base}/{}", entry.path).trim_matches('/'), content)?;
-            }
+    // `listing` has the files that were read to load the project. `trees` has the files of each mount, by its
+    // path.
+    if let Some(listing) = &project.listing {
+        check_listing(project, "", listing)?;
+    }
+    for (path, listing) in &project.trees {
+        check_listing(project, path, listing)?;
+    }
+    Ok(())
+}
+
+/// Fails if a listing has an LFS pointer. `base` is the path of the listing within the project.
+fn check_listing(
+    project: &v1::Project,
+    base: &str,
+    listing: &v1::ProjectListing,
+) -> Result<(), AttemptError> {
+    for entry in listing.entries.iter().filter(|entry| entry.size <= MAX_POINTER_BYTES) {
+        // The content of a file is split into chunks. A file of this size has at most one.
+        if let Some(content) = entry.chunks.first().and_then(|digest| project.chunks.get(digest)) {
+            refuse_pointer(format!("{base}/{}", entry.path).trim_matches('/'), content)?;
         }
     }
     Ok(())

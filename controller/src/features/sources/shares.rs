@@ -25,11 +25,13 @@ pub(super) struct Share {
     pub(super) files: Semaphore,
 }
 
+/// Owner of a share.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Holder {
     Admins,
     Account(String),
-    /// Whoever pushes branches to the repository of an admin's source.
+    /// The stacks that an admin's source deploys for branches. They are controlled by whoever pushes a
+    /// branch, so they do not get the share of the admins.
     PreviewsOf(Arc<str>),
 }
 
@@ -43,6 +45,7 @@ impl Shares {
         let holder = match &source.author.account {
             _ if rights.is_admin() => Holder::Admins,
             Some(account) => Holder::Account(account.clone()),
+            // The author is an admin without an account, but the rights are confined to one branch's stack.
             None => Holder::PreviewsOf(source.name.clone()),
         };
         let mut shares = self.0.lock();

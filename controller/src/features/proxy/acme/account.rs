@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-/// The open account, with the settings for which it was opened.
+/// Cache of the open account, with the settings for which it was opened.
 #[derive(Default)]
 pub(super) struct Accounts(Mutex<Option<(AcmeSettings, Account)>>);
 
@@ -58,6 +58,7 @@ impl Accounts {
         Ok(account)
     }
 
+    /// Clears the cache, so that the next request opens the account again.
     pub(super) async fn forget(&self) {
         *self.0.lock().await = None;
     }
@@ -87,11 +88,13 @@ async fn open_bound(
     external: &ExternalAccount,
     contact: &[&str],
 ) -> Result<Account, Failure> {
+    // Each binding has its own key in the state.
     let name = format!("{directory}#{}", external.id);
     let connect = || Account::builder_with_http(Box::new(connection.clone()));
     if let Some(secret) = load_key(core, &name)? {
         let key = (Key::from_pkcs8_der(secret.clone_key())?, secret.into());
         match connect().from_key(key, directory.to_owned()).await {
+            // The CA has lost the account, so create a new one below.
             Err(Error::Api(problem)) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT) => {}
             found => return Ok(found?.0),
         }
@@ -122,6 +125,7 @@ async fn store_key(core: &Core, name: &str, key: &PrivatePkcs8KeyDer<'_>) -> Res
         key.secret_pkcs8_der(),
     );
     let secret = secret.map_err(|status| anyhow!("{}", status.message()))?;
+    // `public` is for the certificate of a CA. An account has none.
     let record = ProxyRecord::Key(Arc::new(IssuerKey { name: name.into(), public: String::new(), secret }));
     Ok(core.proposer.propose(None, Command::StoreProxyRecord { record }).await.map(drop)?)
 }
@@ -150,7 +154,7 @@ impl HttpClient for Connection {
             };
             let response = http::Response::from(request.body(body).send().await.map_err(failed)?);
             let response = response.map(|body| Limited::new(body, MAX_RESPONSE_BYTES));
-            // The library's errors lack the header `Retry-After`.
+            // The library's errors lack the header `Retry-After`, so create the error for a busy CA here.
             if matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
                 let (head, body) = response.into_parts();
                 let body = body.collect().await.unwrap_or_default().to_bytes();

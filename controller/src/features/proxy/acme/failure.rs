@@ -17,6 +17,11 @@ pub(in crate::features::proxy) struct Failure {
 }
 
 impl Failure {
+    /// Returns whether the CA has only postponed the request, because it is busy or a rate limit is reached.
+    pub(super) fn is_busy(&self) -> bool {
+        self.pause.is_some()
+    }
+
     /// Describes an answer with the status 429 or 503.
     pub(super) fn from_busy_answer(status: http::StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
         let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
@@ -67,7 +72,8 @@ impl From<Error> for Failure {
             Error::Json(_) => {
                 "the authority does not answer in ACME; check the URL of its directory".to_owned()
             }
-            // The library passes on the errors of the connection.
+            // The HTTP client in `account` returns a `Failure` for a busy CA, and the library wraps it in
+            // this variant.
             Error::Other(cause) => match cause.downcast::<Failure>() {
                 Ok(failure) => return *failure,
                 Err(cause) => cause.to_string(),

@@ -1,4 +1,5 @@
-//! Follows the CNAME records with which a zone delegates its challenges to another zone.
+//! Follows the CNAME records (*aliases*) with which a zone delegates its ACME DNS-01 challenges to another
+//! zone.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -58,7 +59,9 @@ async fn read_own_servers() -> Result<Vec<SocketAddr>> {
 fn create_resolver(servers: &[SocketAddr]) -> Result<TokioResolver, NetError> {
     let servers = servers.iter().map(|address| {
         let mut server = NameServerConfig::udp_and_tcp(address.ip());
-        server.connections.iter_mut().for_each(|connection| connection.port = address.port());
+        for connection in &mut server.connections {
+            connection.port = address.port();
+        }
         server
     });
     let config = ResolverConfig::from_parts(None, Vec::new(), servers.collect());

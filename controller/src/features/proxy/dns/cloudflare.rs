@@ -31,7 +31,8 @@ impl DnsClient {
         if let Some(path) = self.zones.lock().get(name) {
             return Ok(path.clone());
         }
-        // The name can be the top of a zone.
+        // Try the name itself, which can be the top of a zone, and then its parents: `a.example.org`,
+        // `example.org`.
         let mut domain = name;
         while let Some((_, parent)) = domain.split_once('.') {
             let zones = call(self.create_request(Method::GET, "zones").query(&[("name", domain)])).await?;
@@ -76,7 +77,7 @@ impl DnsClient {
         let path = self.find_cloudflare_zone(&host.domain).await?;
         let query = [("name", host.name.clone()), ("per_page", PAGE_SIZE.to_string())];
         let listed = call(self.create_request(Method::GET, &path).query(&query)).await;
-        // The zone may have been created again, with another id.
+        // The zone may have been created again with another id, so an error clears the cached ids.
         let listed = listed.inspect_err(|_| self.zones.lock().clear())?;
         let records = listed.as_array().context("its answer has no list of records")?;
         if records.len() >= PAGE_SIZE {
@@ -128,6 +129,8 @@ fn write_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -
         let mut record = json!({
             "type": kind, "name": name, "content": address.to_string(), "ttl": ttl, "proxied": is_proxied, "comment": comment
         });
+        // A record of the address can exist if the cluster takes it over from another owner. It is then
+        // updated.
         match find_id(address) {
             Some(id) => {
                 record["id"] = id.clone();
@@ -161,7 +164,7 @@ async fn call(request: RequestBuilder) -> Result<Value> {
     {
         return Ok(result.take());
     }
-    // The message of an invalid record only says that it is invalid.
+    // For an invalid record, `message` only says that it is invalid, and `error_chain` has the reason.
     let error = &body["errors"][0];
     let reason = error["error_chain"][0]["message"].as_str().or(error["message"].as_str());
     Err(anyhow!("it answers with {status}: {}", reason.unwrap_or("no reason")))

@@ -86,6 +86,7 @@ impl AddedRecord {
         let zone = Zone::find(url, key, &name).await?;
         let record = Record::from_rdata(name, RECORD_TTL, create_text(value.to_owned())?);
         let added = AddedRecord { zone, records: record.into() };
+        // The two flags are `must_exist` and `use_edns`.
         added
             .send(update_message::append(added.records.clone(), added.zone.name.clone(), false, false))
             .await?;
@@ -165,6 +166,7 @@ async fn exchange(server: &str, message: &Message) -> Result<Message> {
     let send = async {
         let request = message.to_vec()?;
         let mut stream = TcpStream::connect(server).await?;
+        // Over TCP, each DNS message is preceded by its length in two bytes.
         stream.write_all(&[&u16::try_from(request.len())?.to_be_bytes(), &request[..]].concat()).await?;
         let mut answer = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut answer).await?;

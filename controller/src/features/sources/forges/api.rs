@@ -62,33 +62,22 @@ impl CommitStatus<'_> {
 }
 
 impl Repository {
-    /// Finds the forge of a source.
+    /// Finds the forge of a source. For example, `https://git.example.org/gitea/shop/web.git` has the site
+    /// `https://git.example.org/gitea` and the path `shop/web`.
     ///
     /// # Errors
-    /// If neither its settings nor the name of its server tell the kind.
+    /// If the clone URL is invalid, or if neither the source's settings nor the name of its server tell the
+    /// kind of forge.
     pub(super) fn find(spec: &SourceSpec) -> Result<Self> {
         let remote = Remote::parse(&spec.url)?;
         let host = match remote.host.as_str() {
-            // These take SSH at port 443.
+            // These names only serve SSH at port 443. The forge itself is at the parent domain.
             "ssh.github.com" | "altssh.gitlab.com" | "altssh.bitbucket.org" => {
                 remote.host.split_once('.').map_or("", |(_, domain)| domain)
             }
             host => host,
         };
-        let named = if spec.forge.is_empty() { host } else { spec.forge.as_str() };
-        let bitbucket =
-            if host == "bitbucket.org" { Forge::BitbucketCloud } else { Forge::BitbucketDataCenter };
-        let words = [
-            ("github", Forge::GitHub),
-            ("gitlab", Forge::GitLab),
-            ("gitea", Forge::Gitea),
-            ("forgejo", Forge::Gitea),
-            ("codeberg", Forge::Gitea),
-            ("bitbucket", bitbucket),
-        ];
-        let (_, forge) = words.into_iter().find(|(word, _)| named.contains(*word)).with_context(|| {
-            format!("the name {host} does not tell which kind of forge it is; set the source's --forge")
-        })?;
+        let forge = identify_forge(spec, host)?;
         let full_path = remote.path.trim_matches('/').trim_end_matches(".git");
         // The path of a repository is `OWNER/NAME`, and anything before it is the directory in which the
         // forge is installed. Only GitLab has nested groups, so its whole path counts.
@@ -98,28 +87,18 @@ impl Repository {
             full_path.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at)
         };
         let (directory, path) = full_path.split_at(start);
-        let site = match remote.scheme {
-            _ if !spec.forge_url.is_empty() => {
-                let url = spec.forge_url.trim_end_matches('/');
-                let apis = ["/api/v1", "/api/v3", "/api/v4", "/2.0", "/rest/api/latest"];
-                apis.iter().find_map(|api| url.strip_suffix(*api)).unwrap_or(url).to_owned()
-            }
-            Scheme::Ssh if host.contains(':') => format!("https://[{host}]"),
-            Scheme::Ssh => format!("https://{host}"),
-            Scheme::Http | Scheme::Https => {
-                let directory = format!("/{directory}");
-                let directory = directory.strip_suffix("/scm").unwrap_or(&directory).to_owned();
-                Remote { path: directory, ..remote.clone() }.to_string().trim_end_matches('/').to_owned()
-            }
-        };
-        // If GitLab is installed in a directory, `--forge-url` names it, and it is removed from the path of
-        // an HTTP URL.
-        let own_directory = if forge == Forge::GitLab && remote.scheme != Scheme::Ssh {
+        let site = locate_site(spec, &remote, host, directory);
+        // If GitLab is installed in a directory, only `--forge-url` can tell that, as in
+        // `https://host/gitlab`. An HTTP clone URL begins with this directory too, so remove it from the
+        // path.
+        let gitlab_directory = if forge == Forge::GitLab && remote.scheme != Scheme::Ssh {
+            // The parts are `https:`, an empty one, the host, and the directory.
             site.splitn(4, '/').nth(3)
         } else {
             None
         };
-        let path = own_directory.and_then(|own| path.strip_prefix(own)?.strip_prefix('/')).unwrap_or(path);
+        let path =
+            gitlab_directory.and_then(|prefix| path.strip_prefix(prefix)?.strip_prefix('/')).unwrap_or(path);
         Ok(Repository { forge, path: path.trim_start_matches('/').to_owned(), site })
     }
 
@@ -203,13 +182,57 @@ impl Repository {
     }
 }
 
+/// Returns the kind of forge that the source's setting `--forge` names, or else the one in the name of its
+/// host.
+fn identify_forge(spec: &SourceSpec, host: &str) -> Result<Forge> {
+    let name = if spec.forge.is_empty() { host } else { spec.forge.as_str() };
+    let bitbucket = if host == "bitbucket.org" { Forge::BitbucketCloud } else { Forge::BitbucketDataCenter };
+    let words = [
+        ("github", Forge::GitHub),
+        ("gitlab", Forge::GitLab),
+        ("gitea", Forge::Gitea),
+        ("forgejo", Forge::Gitea),
+        ("codeberg", Forge::Gitea),
+        ("bitbucket", bitbucket),
+    ];
+    let (_, forge) = words.into_iter().find(|(word, _)| name.contains(*word)).with_context(|| {
+        format!("the name {host} does not tell which kind of forge it is; set the source's --forge")
+    })?;
+    Ok(forge)
+}
+
+/// Returns the address of the forge's pages. `directory` is the part of the clone URL's path before the
+/// repository.
+fn locate_site(spec: &SourceSpec, remote: &Remote, host: &str, directory: &str) -> String {
+    if !spec.forge_url.is_empty() {
+        // Users may give the address of the API instead.
+        let url = spec.forge_url.trim_end_matches('/');
+        let apis = ["/api/v1", "/api/v3", "/api/v4", "/2.0", "/rest/api/latest"];
+        return apis.iter().find_map(|api| url.strip_suffix(*api)).unwrap_or(url).to_owned();
+    }
+    match remote.scheme {
+        // An IPv6 address needs brackets.
+        Scheme::Ssh if host.contains(':') => format!("https://[{host}]"),
+        Scheme::Ssh => format!("https://{host}"),
+        Scheme::Http | Scheme::Https => {
+            // Bitbucket Data Center has `/scm` only in its clone URLs.
+            let directory = format!("/{directory}");
+            let directory = directory.strip_suffix("/scm").unwrap_or(&directory).to_owned();
+            Remote { path: directory, ..remote.clone() }.to_string().trim_end_matches('/').to_owned()
+        }
+    }
+}
+
 fn parse_url(text: &str) -> Result<Url> {
     Url::parse(text).context("the forge's address is invalid; correct --forge-url")
 }
 
-/// Names the pipeline of a status at GitLab, which would otherwise take the newest pipeline of the commit. A
-/// running status ends only in its own pipeline, and the pipeline of a merge request must not fail with a
-/// preview.
+/// Adds to the body of a status which GitLab pipeline it belongs to. By default, GitLab takes the newest
+/// pipeline of the commit, which is wrong in two cases:
+///
+/// * An `earlier` status is still running. It can only be ended in its own pipeline.
+/// * The newest pipeline is that of a merge request. It must not fail because the deployment of a branch
+///   fails.
 fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
     let is_running = |known: &&Value| known["status"] == "running" && known["pipeline_id"].is_u64();
     match earlier.as_array().into_iter().flatten().find(is_running) {
@@ -217,6 +240,7 @@ fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
             body["ref"] = running["ref"].clone();
             body["pipeline_id"] = running["pipeline_id"].clone();
         }
+        // `refs/heads/main` becomes `main`.
         None => body["ref"] = reference.splitn(3, '/').last().into(),
     }
 }
@@ -231,6 +255,7 @@ pub(super) fn read_reason(body: &Value, token: &str) -> String {
         Some(fields) => fields.to_string(),
         None => String::new(),
     };
+    // A token can have the form `EMAIL:TOKEN`.
     let secret = token.rsplit(':').next().unwrap_or(token);
     let reason = if secret.is_empty() { reason } else { reason.replace(secret, "TOKEN") };
     reason.replace(char::is_control, " ").chars().take(MAX_REASON_LENGTH).collect()

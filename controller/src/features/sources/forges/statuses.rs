@@ -1,9 +1,9 @@
 //! Loop of the leader that reports the state of each deployment as a commit status to the *forge* (such as
-//! GitHub) of its Git source.
+//! GitHub) of its *source*, the Git repository from which it is deployed.
 //!
 //! Setting a status is idempotent, so nothing is stored: a new leader sends the statuses of the last hours
-//! again. Each source has its own task, so a slow forge delays no other. The loop wakes that task through a
-//! channel when the source changes, and ends it by dropping the channel.
+//! again. Each source has its own Tokio task, so a slow forge delays no other. The loop wakes that task
+//! through a channel when the source changes, and ends it by dropping the channel.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -69,11 +69,11 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
             Change::Batch(batch) => batch.events.iter().filter_map(find_changed_source).collect(),
         };
         for name in names {
-            if !state
+            let has_token = state
                 .source(&name)
-                .is_some_and(|source| source.secrets.contains_key(&SourceSecret::ForgeToken))
-            {
-                // This ends the task.
+                .is_some_and(|source| source.secrets.contains_key(&SourceSecret::ForgeToken));
+            if !has_token {
+                // The source or its token is gone. Dropping the channel ends its task.
                 wakers.remove(&name);
             } else if let Some(waker) = wakers.get(&name) {
                 waker.send_replace(());
@@ -122,17 +122,20 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
         let now = core.proposer.now();
         let states =
             core.published.state().source(&name).map(|source| list_states(source, now)).unwrap_or_default();
+        // A status is due if it was not sent yet, or if it has changed since then.
         sent.retain(|key, progress| states.get(key) == Some(&*progress));
         let due: States = states.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
-        let is_due = !due.is_empty();
+        let has_tried = !due.is_empty();
         let mut failure = None;
         let mut pause = None;
         for (key, progress) in due {
-            let Err(error) = send(&core, &name, &key.0, &key.1, &progress).await else {
+            let (stack, commit) = &key;
+            let Err(error) = send(&core, &name, stack, commit, &progress).await else {
                 sent.insert(key, progress);
                 continue;
             };
-            // A commit that the forge has lost must not hold back the others.
+            // Continue with the other commits, because the forge may only have lost this one. But stop if it
+            // asks for a pause.
             failure = Some(format!("{error:#}"));
             pause = error.downcast_ref::<Refusal>().and_then(|refusal| refusal.retry_after);
             if pause.is_some() {
@@ -141,18 +144,19 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
         }
         let delay = match failure {
             Some(error) => {
-                if core.extension::<Forges>().errors.lock().insert(name.clone(), error.clone()).as_ref()
-                    != Some(&error)
-                {
+                // Users see the error with the source. It is logged only when it changes.
+                let previous = core.extension::<Forges>().errors.lock().insert(name.clone(), error.clone());
+                if previous.as_ref() != Some(&error) {
                     tracing::warn!(source = %name, %error, "cannot set the status of a commit");
                 }
                 retry_delays.next().unwrap_or(MAX_RETRY_DELAY)
             }
             None => {
-                if is_due {
+                if has_tried {
                     core.extension::<Forges>().errors.lock().remove(&name);
                 }
                 retry_delays = backoff.build();
+                // Nothing has to be retried, so only a change ends the wait.
                 Duration::MAX
             }
         };
@@ -190,6 +194,7 @@ fn explain_refusal(status: StatusCode, reason: &str) -> String {
     format!("{reason}; check --forge, --forge-url, and that the token may write statuses")
 }
 
+/// Sets the status of a stack at a commit. `name` is the name of the source.
 async fn send(core: &Core, name: &str, stack: &str, commit: &str, progress: &Progress) -> Result<()> {
     let (repository, link) = {
         let cluster = core.published.state();
@@ -223,6 +228,7 @@ async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result
     let rights = source.author.find_rights(&cluster);
     let server = url.origin().ascii_serialization();
     let method = if body.is_some() { Method::POST } else { Method::GET };
+    // This checks that the source's author may make the controller connect to the server.
     let mut request = prepare_request(&cluster, &rights, Some(name), method, url, &source.ca_pem).await?;
     // An old state must not be kept during a slow request.
     drop(cluster);

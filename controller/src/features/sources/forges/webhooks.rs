@@ -1,7 +1,8 @@
 //! Handles the webhook `POST /hooks/SOURCE` of a *forge* such as GitHub or GitLab.
 //!
-//! The body is neither parsed nor kept. A call that proves the source's secret only makes the leader poll the
-//! source's repository. So a replayed call does no harm, and one function serves all forges.
+//! A *source* is a Git repository from which a stack is deployed. The body of a call is neither parsed nor
+//! kept. A call that proves the source's secret only makes the leader poll the source's repository. So a
+//! replayed call does no harm, and one function serves all forges.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -24,8 +25,8 @@ pub(crate) const PATH: &str = "/hooks/";
 const MAX_BODY_BYTES: usize = 25 << 20;
 /// Longest duration of a call. GitHub waits no longer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Headers with the HMAC-SHA256 of the body, and the text before it. GitHub has SHA-1 in the last one, and
-/// Bitbucket SHA-256.
+/// Headers with the HMAC-SHA256 of the body, each with the prefix of its value. The last header is for
+/// Bitbucket. GitHub sends SHA-1 in it, which the prefix excludes.
 const SIGNATURE_HEADERS: [(&str, &str); 4] = [
     ("x-hub-signature-256", "sha256="),
     ("x-forgejo-signature", ""),
@@ -57,7 +58,7 @@ pub(crate) async fn answer(core: &Arc<Core>, sender: IpAddr, request: Request<In
 }
 
 async fn handle(core: &Arc<Core>, sender: IpAddr, request: Request<Incoming>) -> Answer {
-    // A call that waited for its permit would keep a connection that other addresses need.
+    // Refuse a throttled sender at once. A call that waited would keep a connection that other senders need.
     let Some(permit) = core.extension::<Forges>().senders.try_acquire(sender) else {
         return (StatusCode::TOO_MANY_REQUESTS, "too many calls come from your address; try again\n");
     };
@@ -66,10 +67,10 @@ async fn handle(core: &Arc<Core>, sender: IpAddr, request: Request<Incoming>) ->
     // The local state is enough, so a stranger causes no call to the leader.
     let secret = {
         let state = core.published.state();
-        let source = state.source(name);
-        source.map_or(Ok(None), |source| {
-            core.vault.read_source_secret(&state, source, SourceSecret::WebhookSecret)
-        })
+        match state.source(name) {
+            Some(source) => core.vault.read_source_secret(&state, source, SourceSecret::WebhookSecret),
+            None => Ok(None),
+        }
     };
     let Ok(secret) = secret else { return UNAVAILABLE };
     if let Err(refusal) = check_proof(secret.as_deref(), &request.headers, body).await {

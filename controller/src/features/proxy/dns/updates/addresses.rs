@@ -32,7 +32,7 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     decide: impl FnOnce(&FoundRecords) -> RecordPlan,
 ) -> Result<RecordPlan> {
     let name = parse_name(host)?;
-    // A star is a wildcard only as the first label.
+    // A star is a wildcard only as the first label, so the marks of `*.example.org` get a name without it.
     let marks_name = parse_name(&match host.strip_prefix("*.") {
         Some(domain) => format!("_wharf-wildcard.{domain}"),
         None => format!("_wharf.{host}"),
@@ -52,29 +52,9 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     }
 
     let mut update = zone.begin_update();
-    // Prerequisites: the server refuses the update if somebody has changed the addresses meanwhile, or if an
-    // answer was forged. The class `NONE` means that no record of the type may exist.
-    for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
-        let of_kind: Vec<&Record> = records.iter().filter(|record| record.record_type() == kind).collect();
-        if of_kind.is_empty() {
-            update.add_answer(with_class(Record::update0(name.clone(), 0, kind), DNSClass::NONE));
-        }
-        for record in of_kind {
-            update.add_answer(with_class(record.clone(), DNSClass::IN));
-        }
-    }
-    // Deletions (class `NONE`): the records of changed addresses, and marks that are no longer needed.
-    let touched: BTreeSet<IpAddr> = &plan.add | &plan.remove;
-    let old_records = records
-        .iter()
-        .filter(|record| read_address(record).is_some_and(|address| touched.contains(&address)));
-    let is_obsolete = |address: &IpAddr| touched.contains(address) || !found.addresses.contains_key(address);
-    let old_marks =
-        marks.iter().filter(|record| read_mark(record).is_some_and(|(address, _)| is_obsolete(&address)));
-    for record in old_records.chain(old_marks) {
-        update.add_authority(with_class(record.clone(), DNSClass::NONE));
-    }
-    // Additions: each new address with its mark.
+    add_prerequisites(&mut update, &name, &records);
+    add_deletions(&mut update, &plan, &found, &records, &marks);
+    // Add each new address with its mark.
     let ttl = u32::try_from(DnsApi::Rfc2136.address_ttl().as_secs())?;
     for address in &plan.add {
         let data = match *address {
@@ -87,8 +67,46 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     }
     match zone.send(update).await? {
         ResponseCode::NoError => Ok(plan),
+        // A prerequisite has failed.
         ResponseCode::YXRRSet | ResponseCode::NXRRSet => bail!("somebody else is changing the records"),
         code => Err(zone.explain_refusal(code, "A, AAAA and TXT")),
+    }
+}
+
+/// Requires that a name still has exactly the `records` that were read. The server then refuses the update if
+/// somebody has changed the addresses meanwhile, or if an answer was forged.
+fn add_prerequisites(update: &mut Message, name: &Name, records: &[Record]) {
+    for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
+        let of_kind: Vec<&Record> = records.iter().filter(|record| record.record_type() == kind).collect();
+        if of_kind.is_empty() {
+            // The class `NONE` means that no record of the type may exist.
+            update.add_answer(with_class(Record::update0(name.clone(), 0, kind), DNSClass::NONE));
+        }
+        for record in of_kind {
+            update.add_answer(with_class(record.clone(), DNSClass::IN));
+        }
+    }
+}
+
+/// Deletes the records and marks of the addresses that a plan changes, and the marks that have no address. An
+/// address that the plan adds is deleted first too, because it may exist with the mark of another owner.
+fn add_deletions(
+    update: &mut Message,
+    plan: &RecordPlan,
+    found: &FoundRecords,
+    records: &[Record],
+    marks: &[Record],
+) {
+    let changed: BTreeSet<IpAddr> = &plan.add | &plan.remove;
+    let old_records = records
+        .iter()
+        .filter(|record| read_address(record).is_some_and(|address| changed.contains(&address)));
+    let is_obsolete = |address: &IpAddr| changed.contains(address) || !found.addresses.contains_key(address);
+    let old_marks =
+        marks.iter().filter(|record| read_mark(record).is_some_and(|(address, _)| is_obsolete(&address)));
+    for record in old_records.chain(old_marks) {
+        // In a change, the class `NONE` deletes the record.
+        update.add_authority(with_class(record.clone(), DNSClass::NONE));
     }
 }
 
