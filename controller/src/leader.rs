@@ -69,8 +69,11 @@ impl Extension<Core> for LoopControl {
 impl LoopControl {
     /// Waits until the loops have ended. When the result is dropped, they start as they do on a new leader.
     pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
-        // The lock is fair, so the request has to wait for it before the loops can release it.
-        futures::future::join(self.running.lock(), async { self.pause_requested.notify_one() }).await.0
+        // Queue for the lock first, and only then ask `run` to stop the loops. The lock is fair, so this
+        // caller gets it before `run` can start the loops again.
+        let (guard, ()) =
+            futures::future::join(self.running.lock(), async { self.pause_requested.notify_one() }).await;
+        guard
     }
 }
 
@@ -112,8 +115,8 @@ pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationT
         };
         core.extension::<Dispatcher>().end_term(&sessions);
         loops.shutdown().await;
-        // The loops stamp their commands with this clock, and a pause may reset the time as soon as it has
-        // the lock. So the clock stops after the loops, and before the lock is released.
+        // Stop the clock after the loops, which stamp their commands with it. Stop it before releasing the
+        // lock, because the caller of `pause` may reset the time as soon as it has the lock.
         core.proposer.stop_clock();
         drop(running);
         if has_loop_ended {

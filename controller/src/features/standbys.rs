@@ -1,7 +1,9 @@
 //! The leader's part in the failover of volumes.
 //!
 //! A *unit* is a group of volumes that are replicated together. Its *writer* is the node that uses them, and
-//! that copies their changes to a *standby* node. The replicated *order* of a unit names both nodes.
+//! that copies their changes to a *standby* node. The replicated *order* of a unit names both nodes. In a
+//! *takeover*, the standby becomes the writer. The writer may write only while it has a lease, so that there
+//! are never two writers.
 //!
 //! * `sync`: nodes with such volumes call it periodically. They report their progress, and get their orders,
 //!   which can include the writer's lease.
@@ -41,9 +43,9 @@ use wharf_proto::v1::{
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while no volume has a standby.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time until a writer names the unit of a relay.
+/// Longest wait for the first message of a relayed stream, which names the unit.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for which the leader follows a standby's pull.
+/// Longest wait for the next progress message while a standby pulls an image.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(super) struct Hooks;
@@ -57,7 +59,7 @@ impl Feature for Hooks {
 /// What the leader of one term knows about standbys.
 pub(crate) struct NodeStandbys {
     planner: Mutex<Planner>,
-    /// Ports at which the nodes accept other nodes.
+    /// Ports at which the nodes accept replication streams from other nodes; 0 if a node has none.
     ports: Mutex<BTreeMap<NodeId, u16>>,
 }
 
@@ -103,7 +105,8 @@ pub(crate) async fn sync(
     request: SyncStandbysRequest,
 ) -> Result<SyncStandbysResponse, Status> {
     let arrived = core.proposer.now();
-    // A lease is safe only if no takeover was committed before the request.
+    // The response can renew a lease. That is safe only if no takeover was committed before the request, so
+    // the read must be linearizable.
     let state = core.read_latest().await?.state;
     if state.node(node).is_none() {
         return Err(Status::permission_denied("the node was removed from the cluster"));
@@ -118,12 +121,15 @@ pub(crate) async fn sync(
     }
     for report in &request.reports {
         standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
-        if response.orders.iter().all(|order| order.unit != report.unit)
-            && let Some(leftover) = judge_leftover(&state, node, report.epoch, &report.volumes)
-        {
+        // A copy of a unit for which the node has no order any more is a *leftover*. Tell the node whether to
+        // keep, save or discard it.
+        let has_order = response.orders.iter().any(|order| order.unit == report.unit);
+        if !has_order && let Some(leftover) = judge_leftover(&state, node, report.epoch, &report.volumes) {
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }
     }
+    // The node asks about volumes of which it has data. `own_volumes` are those that no other node has.
+    // `plain_volumes` are those of them that belong to no unit.
     for name in request.volumes.into_iter().filter(|name| is_home(&state, node, name)) {
         if state.volume(&name).is_none_or(|volume| state.find_standby_writer(volume).is_none()) {
             response.plain_volumes.push(name.clone());
@@ -146,6 +152,7 @@ pub(crate) async fn relay(
         first.map_err(|_| Status::deadline_exceeded("the first message did not arrive in time"))??;
     let unit = String::from_utf8_lossy(&first.unwrap_or_default().data).into_owned();
     let order = core.published.state().find_standby_unit(&unit).map(|unit| unit.record.order.clone());
+    // Only the unit's writer may send to its standby.
     let standby = order.filter(|order| order.writer == caller).and_then(|order| order.standby);
     let standby = standby.ok_or_else(|| Status::permission_denied("the node is no writer with a standby"))?;
     let opened = sessions.open_stream(standby, What::Standby(OpenStandby { unit, caller: caller.0 })).await;
@@ -176,6 +183,7 @@ pub(crate) async fn relay(
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     let mut background = JoinSet::new();
     let mut wakes: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    // Each pull is requested once, when it first appears.
     let mut requested_pulls = BTreeSet::new();
     loop {
         while background.try_join_next().is_some() {}
@@ -188,7 +196,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
             wakes.entry(node).or_insert_with(|| background.spawn(wake_node(sessions.clone(), node)));
         }
         let pulls = list_pulls(&state, &units);
-        for (node, _, image) in pulls.difference(&requested_pulls) {
+        for Pull { node, image, .. } in pulls.difference(&requested_pulls) {
             background.spawn(pull_image(sessions.clone(), *node, image.clone()));
         }
         requested_pulls = pulls;
@@ -200,7 +208,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
     }
 }
 
-/// Returns the connected nodes that have not reported their present order.
+/// Returns the connected nodes that have not recently reported that they follow their current order.
 fn list_silent_nodes(sessions: &Sessions, units: &[Unit<'_>], now: Timestamp) -> BTreeSet<NodeId> {
     let mut silent = BTreeSet::new();
     for order in units.iter().map(|unit| &unit.record.order) {
@@ -214,24 +222,38 @@ fn list_silent_nodes(sessions: &Sessions, units: &[Unit<'_>], now: Timestamp) ->
 
 /// Prompts a node to call `sync`, by opening an empty standby stream to it.
 async fn wake_node(sessions: Arc<Sessions>, node: NodeId) {
-    // The loop repeats this while the node stays silent.
+    // An error is ignored, because the loop repeats this while the node stays silent. The sleep limits the
+    // rate of these repetitions.
     let stream = sessions.open_stream(node, What::Standby(OpenStandby::default())).await;
     sleep(IDLE_INTERVAL).await;
     drop(stream);
 }
 
-/// Returns the images that standbys need for a takeover, as the node, the version of its order, and the
-/// image. A takeover changes the version, so the pull is repeated then, in case the node has deleted the
-/// image.
-fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<(NodeId, u64, String)> {
+/// Image that a standby needs, so that it can start its tasks quickly after a takeover.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Pull {
+    node: NodeId,
+    /// A takeover changes the version of the order. The pull is then requested again, in case the node has
+    /// deleted the image.
+    order_version: u64,
+    image: String,
+}
+
+/// Returns the images of the services that use the units, for each standby that has a complete copy.
+fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<Pull> {
     let mut pulls = BTreeSet::new();
     for unit in units.iter().filter(|unit| unit.record.has_copy) {
         let Some(standby) = unit.record.order.standby else { continue };
         let users = unit.volumes.iter().flat_map(|volume| state.services_using_volume(&volume.name));
+        // One-off containers (`is_run`) are left out.
         let services =
             users.filter_map(|name| state.service_named(&name)).filter(|service| !service.is_run());
         let images = services.map(|service| service.spec.template.container.image.clone());
-        pulls.extend(images.map(|image| (standby, unit.record.order.version, image)));
+        pulls.extend(images.map(|image| Pull {
+            node: standby,
+            order_version: unit.record.order.version,
+            image,
+        }));
     }
     pulls
 }

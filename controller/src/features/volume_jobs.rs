@@ -66,7 +66,8 @@ use running::RunningJob;
 use wharf_cluster::backup::{DueBackup, DueCheck};
 use wharf_proto::v1::{VolumeJobRequest, volume_job_request::What};
 
-/// Largest number of volumes of a job. Each needs one of the limited streams of its agent.
+/// Largest number of volumes of a job. Each volume needs a stream to its agent, and an agent accepts only a
+/// limited number of streams.
 pub(crate) const MAX_VOLUMES: usize = 32;
 
 pub(super) struct Hooks;
@@ -101,7 +102,7 @@ pub(crate) async fn run_request(job: Job, volumes: Vec<JobVolume>, request: Volu
         Some(What::RestoreBackup(id)) => restore::restore(&job, &volumes, Origin::Backup(id)).boxed(),
         Some(What::RemoveBackup(id)) => repositories::remove(&job, &volumes, id).boxed(),
         Some(What::CheckRepository(_)) => repositories::check(&job, &volumes).boxed(),
-        // The handler of the call answers these.
+        // `api::start_job` handles these without a job.
         Some(What::ListJobs(_) | What::CancelJob(_)) | None => return,
     };
     job.run(work).await;
@@ -111,7 +112,8 @@ pub(crate) async fn run_request(job: Job, volumes: Vec<JobVolume>, request: Volu
 pub(crate) async fn run_due_backup(core: Arc<Core>, sessions: Arc<Sessions>, backup: DueBackup) {
     let job = Job::for_schedule(core, sessions, "scheduled backup", &backup.volumes);
     job.run(backups::create_due(&job, &backup).boxed()).await;
-    // Without a result, the backup would begin again at once.
+    // A cancelled job has recorded no result. Record a failure, or the backup would still be due and begin
+    // again at once.
     if let Err(reason) = job.running.check_not_cancelled() {
         backups::record_cancellation(&job, &backup, &reason).await;
     }
@@ -125,6 +127,8 @@ pub(crate) async fn back_up_before_update(
 ) -> anyhow::Result<()> {
     for names in volumes.chunks(MAX_VOLUMES) {
         let job = Job::for_schedule(core.clone(), sessions.clone(), "backup before an update", names);
+        // `Job::run` returns no result, so the work stores it here. This value remains if the work is
+        // cancelled.
         let mut failure = Some("the backup was interrupted".to_owned());
         let work = async {
             let result = backups::create_before_update(&job, names).await;
@@ -144,6 +148,8 @@ pub(crate) async fn run_due_check(core: Arc<Core>, sessions: Arc<Sessions>, chec
     let job = Job::for_schedule(core, sessions, "scheduled check", &check.volumes);
     let state = job.core.published.state();
     let found = check.volumes.iter().filter_map(|name| state.volume(name));
+    // `repositories::check` records its own results. Only a check that could not start, or was cancelled, is
+    // recorded here.
     let failure = match found.map(|volume| JobVolume::find(&state, volume)).collect::<Result<Vec<_>, _>>() {
         Ok(volumes) => {
             job.run(repositories::check(&job, &volumes).boxed()).await;

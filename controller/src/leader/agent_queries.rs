@@ -32,7 +32,11 @@ pub(crate) async fn ask_agents(
     let mut missing = Vec::new();
     while let Some((node, answer)) = answers.next().await {
         match answer {
-            Ok(Some(parts)) => parts.into_iter().for_each(|part| on_message(node, part)),
+            Ok(Some(parts)) => {
+                for part in parts {
+                    on_message(node, part);
+                }
+            }
             _ => missing.push(state.node_name(node)),
         }
     }
@@ -40,7 +44,8 @@ pub(crate) async fn ask_agents(
     missing
 }
 
-/// Returns the messages of an agent's answer. Agents of older versions answer with an error.
+/// Returns the messages of an agent's answer. Returns `None` if the answer is missing, empty or too long, or
+/// if it is an error, which older agents send for a question that they do not know.
 async fn ask_agent(sessions: &Sessions, node: NodeId, question: &What) -> Option<Vec<Data>> {
     if !sessions.is_responding(node) {
         return None;

@@ -19,7 +19,8 @@ use wharf_proto::v1::{
     OpenVolume, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data, volume_step::Step,
 };
 
-/// Longest time without progress. It is longer than the limits of agents, whose errors say more.
+/// Longest time without progress. It is longer than the agents' own timeouts, so that their more specific
+/// errors come first.
 pub(super) const MAX_SILENCE: Duration = Duration::from_secs(15 * 60);
 
 /// Job of an agent with one volume, or with one task that is moved. It ends when this is dropped.
@@ -28,7 +29,7 @@ pub(super) struct AgentJob {
     node: String,
     /// False for agents that are silent until the end of each step.
     reports_progress: bool,
-    /// Entry that shows the progress, and the name of the volume.
+    /// Entry in the list of running jobs that shows the progress to users, and the name of the volume.
     shown_in: Option<(Arc<RunningJob>, String)>,
 }
 
@@ -43,6 +44,7 @@ pub(super) enum OpenError {
 }
 
 impl AgentJob {
+    /// Opens a job for a volume on the node `id`, whose name is `node`. Its progress is shown in `running`.
     pub(super) async fn open(
         sessions: &Sessions,
         state: &State,
@@ -51,8 +53,8 @@ impl AgentJob {
         volume: &str,
         running: &Arc<RunningJob>,
     ) -> Result<Self, OpenError> {
-        // A volume with a standby has a file system of its own, which enforces its size limit. Other volumes
-        // need quotas on the node's disk for that.
+        // `has_limit` makes the agent put copies into a directory with a disk quota. A volume with a standby
+        // needs no quota, because it has its own file system of the limited size.
         let keeps_standbys = state.node(id).is_some_and(|node| node.description.keeps_standbys);
         let has_limit = state.volume(volume).is_some_and(|volume| {
             volume.spec.size_limit().is_some() && !(keeps_standbys && volume.spec.standby.is_some())
@@ -62,6 +64,7 @@ impl AgentJob {
         Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })
     }
 
+    /// Opens a stream of any kind of job, and waits for the agent's first reply.
     pub(super) async fn open_job(
         sessions: &Sessions,
         id: NodeId,
@@ -85,11 +88,12 @@ impl AgentJob {
 
     /// Has the agent take a step, and returns its reply.
     pub(super) async fn run(&mut self, step: Step) -> Result<VolumeReply> {
-        // A command shows no progress, and the agent limits its time.
-        let has_limit = self.reports_progress && !matches!(step, Step::RunCommand(_));
+        // A service's command shows no progress, and the agent limits its time. So silence is no failure
+        // there.
+        let has_timeout = self.reports_progress && !matches!(step, Step::RunCommand(_));
         self.send(step).await?;
         loop {
-            let reply = self.receive_within(if has_limit { MAX_SILENCE } else { Duration::MAX }).await?;
+            let reply = self.receive_within(if has_timeout { MAX_SILENCE } else { Duration::MAX }).await?;
             if let Some((running, volume)) = &self.shown_in
                 && let Some(progress) = reply.progress
             {
@@ -121,7 +125,9 @@ impl AgentJob {
 
     /// Shows that the job advances.
     pub(super) fn note_activity(&self) {
-        self.shown_in.iter().for_each(|(running, _)| running.note_activity());
+        if let Some((running, _)) = &self.shown_in {
+            running.note_activity();
+        }
     }
 
     async fn receive_within(&mut self, limit: Duration) -> Result<VolumeReply> {

@@ -1,8 +1,11 @@
 //! API calls that start jobs on volumes: moves of volumes and tasks, snapshots, backups and restores.
 //!
 //! Each call checks the request and the caller's permissions, records the decision in the audit log, spawns
-//! the job, and returns a stream with its progress. The *companions* of a volume are the volumes for the
-//! project directories around or within it, which must be on the same node.
+//! the job, and returns a stream with its progress.
+//!
+//! Relative mounts of a Compose project, such as `./app` and `./app/data`, become volumes that are called
+//! *directories*. The *companions* of a directory are the directories around or within it, which must be on
+//! the same node.
 
 use std::sync::Arc;
 
@@ -97,14 +100,16 @@ pub(crate) async fn move_task(
     let found = task.and_then(|task| Some((task, task.node?)));
     let (task, from) =
         found.ok_or_else(|| Status::not_found(format!("no node has a task with the id {}", request.task)))?;
+    // This command is only used for the permission check and the audit log. Without `to`, the new node is
+    // chosen later. The current node then stands in for it, and is removed from the audit entry.
     let command = Command::MoveTask { task: task.id, to: to.unwrap_or(from) };
     let mut entry = describe_command(&state, &command);
     if to.is_none() {
-        // The new node is chosen later.
         entry.detail.clear();
     }
     call.record_decision(entry, call.check(&state, &command)).await?;
     let (sender, stream) = mpsc::unbounded_channel();
+    // The stack decides who may see and cancel the job.
     let stack = state
         .service(task.service)
         .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
@@ -148,29 +153,62 @@ pub(crate) async fn start_job(
         }
         _ => {}
     }
-    let mut decision = check_job(call, &request);
-    let mut first_message = None;
-    // A copy of a project directory includes the volumes within it. They are added only after the first
-    // check, so that a refusal does not reveal which volumes another stack has.
+    let first_message = authorize_job(call, &mut request).await?;
+    let volumes = find_volumes(call, &sessions, &request)?;
+    let state = core.published.state();
+    check_operation(call, &state, &request, &volumes)?;
+    let (client, stream) = mpsc::unbounded_channel();
+    if let Some(message) = first_message {
+        // This cannot fail, because this function still has the receiver.
+        let _ = client.send(Ok(message));
+    }
+    let names = volumes.iter().map(|volume| volume.name.clone()).collect();
+    let running = core.extension::<RunningJobs>().add(&state, name_kind(&request), names, None);
+    let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
+    tokio::spawn(run_request(job, volumes, request));
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Checks the client's permissions for a job, and records the decision in the audit log.
+///
+/// A snapshot or backup of a directory includes the volumes within it, so this may change `request.names`. It
+/// then returns a message that tells the client which volumes are copied.
+async fn authorize_job(
+    call: &Call,
+    request: &mut VolumeJobRequest,
+) -> Result<Option<VolumeJobProgress>, Status> {
+    let mut decision = check_job(call, request);
+    let mut message = None;
+    // The inner volumes are added only after the first check, so that a refusal does not reveal which volumes
+    // another stack has.
     if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
-        let copied = select_copied_volumes(&core.published.state(), &request.names);
+        let copied = select_copied_volumes(&call.published.state(), &request.names);
         if copied.names != request.names || !copied.in_place.is_empty() {
-            first_message = Some(describe_selection(&copied));
+            message = Some(describe_selection(&copied));
             request.names = copied.names;
-            decision = check_job(call, &request);
+            decision = check_job(call, request);
         }
     }
-    let entry = describe_volume_job(&core.published.state(), &request);
+    let entry = describe_volume_job(&call.published.state(), request);
     match entry {
         Some(entry) => call.record_decision(entry, decision).await?,
+        // This kind of job is not audited.
         None => decision?,
     }
-    let volumes = find_volumes(call, &sessions, &request)?;
+    Ok(message)
+}
+
+/// Checks that the requested operation is possible with these volumes.
+fn check_operation(
+    call: &Call,
+    state: &State,
+    request: &VolumeJobRequest,
+    volumes: &[JobVolume],
+) -> Result<(), Status> {
     let what = request
         .what
         .as_ref()
         .ok_or_else(|| Status::invalid_argument("what: is missing, or not supported by this controller"))?;
-    let state = core.published.state();
     match what {
         What::CreateSnapshot(name) | What::RemoveSnapshot(name) | What::RestoreSnapshot(name) => {
             check_snapshot_name(name)?;
@@ -186,30 +224,23 @@ pub(crate) async fn start_job(
                     format!("volume {} belongs to a CSI driver, so it only has snapshots", volume.name);
                 return Err(Status::failed_precondition(reason));
             }
-            volumes
-                .iter()
-                .try_for_each(|volume| volume.check_policy(&state, Some(call.rights())))
-                .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+            for volume in volumes {
+                volume
+                    .check_policy(state, Some(call.rights()))
+                    .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+            }
         }
     }
     if matches!(what, What::RestoreBackup(_)) {
-        volumes
-            .iter()
-            .filter(|volume| volume.is_elsewhere)
-            .try_for_each(|volume| check_new_node(&state, volume))?;
+        // These volumes are restored on a node that does not have them.
+        for volume in volumes.iter().filter(|volume| volume.is_elsewhere) {
+            check_new_node(state, volume)?;
+        }
     }
-    let (client, stream) = mpsc::unbounded_channel();
-    if let Some(message) = first_message {
-        // This function still has the receiver.
-        let _ = client.send(Ok(message));
-    }
-    let names = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let running = core.extension::<RunningJobs>().add(&state, name_kind(&request), names, None);
-    let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
-    tokio::spawn(run_request(job, volumes, request));
-    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+    Ok(())
 }
 
+/// Returns a message with the volumes that are copied, and a note about those that are left out.
 fn describe_selection(CopiedVolumes { names, unwritten, in_place }: &CopiedVolumes) -> VolumeJobProgress {
     let omissions = [
         (unwritten, "containers have only written to the volumes within"),
@@ -258,13 +289,15 @@ async fn cancel_job(call: &Call, id: &str) -> Result<(), Status> {
     job.cancel().map_err(|error| Status::failed_precondition(format!("{error:#}")))
 }
 
-/// Checks that a client may start a job with its volumes, its source and its repository.
+/// Checks that a client may start a job: it needs a role in the stack of each volume, including the volume
+/// whose backups are read (`source`), and it must be allowed to use the repository that the request names.
 fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
     let state = call.published.state();
     let rights = call.rights();
     if rights.is_admin() {
         return Ok(());
     }
+    // Listing needs only the role to read, unless the request chooses a repository or a node.
     let action = match request.what {
         Some(What::ListSnapshots(_) | What::ListBackups(_))
             if request.backup.is_none() && request.node.is_empty() =>
@@ -274,24 +307,27 @@ fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
         _ => Action::Deploy,
     };
     let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?;
-    for name in request.names.iter().chain(Some(&request.source).filter(|source| !source.is_empty())) {
-        // Repositories keep the backups of removed volumes. The job leaves out the backups of other stacks.
-        let by_name = || {
+    let source = (!request.source.is_empty()).then_some(&request.source);
+    for name in request.names.iter().chain(source) {
+        // A removed volume has no owner, but repositories keep its backups. Guess its stack from the name:
+        // `my_shop_data` can belong to `my` or `my_shop`. A wrong guess reveals nothing, because
+        // `repositories::read_list` leaves out the backups of other stacks.
+        let guess_stack = || {
             name.match_indices('_').map(|(end, _)| &name[..end]).find(|stack| rights.allows(action, stack))
         };
-        let stack = Subject::Volume(name).find_owner(&state).or_else(by_name).unwrap_or(RUN_STACK);
+        let stack = Subject::Volume(name).find_owner(&state).or_else(guess_stack).unwrap_or(RUN_STACK);
         rights
             .check(action, stack)
             .map_err(|refusal| refuse(Refusal(format!("volume {name}: {refusal}"))))?;
-        policy
-            .iter()
-            .try_for_each(|policy| check_backup_policy(&state, rights, stack, policy))
-            .map_err(refuse)?;
+        if let Some(policy) = &policy {
+            check_backup_policy(&state, rights, stack, policy).map_err(refuse)?;
+        }
     }
     Ok(())
 }
 
-/// Returns the volumes of a request with their settings.
+/// Returns the volumes of a request with their settings. The backup policy is the first of: that of the
+/// request, that of the volume whose backups are read (`source`), and the volume's own.
 fn find_volumes(
     call: &Call,
     sessions: &Sessions,
@@ -313,8 +349,8 @@ fn find_volumes(
     let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?.map(Arc::new);
     let mode = parse_copy_mode(&request.programs)?;
     let state = call.published.state();
-    let is_list = matches!(request.what, Some(What::ListBackups(_)));
-    let node = match &request.what {
+    let lists_backups = matches!(request.what, Some(What::ListBackups(_)));
+    let requested_node = match &request.what {
         _ if request.node.is_empty() => None,
         Some(
             What::ListBackups(_) | What::RestoreBackup(_) | What::ListSnapshots(_) | What::RemoveSnapshot(_),
@@ -331,7 +367,10 @@ fn find_volumes(
                 "there is no volume {name}; to create an empty one: wharf volume create {name} --node NODE"
             )))
         })?;
-        let node = if node.is_none() && is_list { choose_reader(&state, sessions, volume) } else { node };
+        let node = match requested_node {
+            None if lists_backups => choose_reader(&state, sessions, volume),
+            requested => requested,
+        };
         let found = match node {
             Some(node) => JobVolume::find_for_node(&state, volume, node),
             None => JobVolume::find(&state, volume),
@@ -348,8 +387,9 @@ fn find_volumes(
     names.into_iter().map(find).collect()
 }
 
-/// Returns a trusted node that lists the backups of a volume whose own node cannot. It gets the password of
-/// the repository. Nodes that have made backups come first, because they have restic.
+/// Returns another node to list the backups of a volume, if no node of the volume responds. The node gets the
+/// password of the repository, so it must be trusted. Nodes that have made backups come first, because they
+/// have restic.
 fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<NodeId> {
     if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
         return None;

@@ -3,6 +3,9 @@
 //! `copy_and_upload` opens each repository on the volume's node, runs the services' commands before the copy,
 //! makes a consistent local copy (`capture`), and lets the services continue. Only then it uploads the
 //! copies, and deletes expired backups. The result for each volume is recorded in the state.
+//!
+//! The backups of a volume are *paused* after its data was replaced by something other than a backup, because
+//! new backups would push out the good ones. A user resumes them by accepting the current data.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,9 +28,10 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{UploadBackup, VolumeJobRequest, volume_step::Step};
 
-/// Longest time for a backup. It also ends one whose agent cannot notice a lack of progress.
+/// Longest time for a backup. This also ends a backup whose agent is too old to report its progress.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
+/// Decides whether a missing repository is created, or is an error.
 type ChooseAccess = fn(&Job, &JobVolume) -> Access;
 
 /// Makes the backups that a schedule demands.
@@ -76,7 +80,7 @@ pub(super) async fn create_by_hand(
 }
 
 /// Makes a backup of each volume. A volume whose node or repository cannot be reached does not prevent the
-/// other backups.
+/// other backups. `due` is the time in the schedule, or `None` for a backup outside of it.
 async fn create(
     job: &Job,
     volumes: &[JobVolume],
@@ -92,6 +96,7 @@ async fn create(
         tokio::time::timeout(MAX_DURATION, Box::pin(copy_and_upload(volumes, choose_access, &mut results)))
             .await;
     let too_long = |_| Err(anyhow!("it took longer than {}", humantime::format_duration(MAX_DURATION)));
+    // If the job has failed as a whole, record that for each volume that has no result yet.
     if let Err(reason) = ended.unwrap_or_else(too_long) {
         for volume in volumes {
             if !results.by_volume.contains_key(&volume.name) {
@@ -105,7 +110,7 @@ async fn create(
     if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("; "))) }
 }
 
-/// Results that were recorded so far.
+/// Results that were recorded in the state so far. A result without an id is a failure.
 struct Results<'a> {
     job: &'a Job,
     due: Option<Timestamp>,
@@ -130,40 +135,51 @@ async fn copy_and_upload(
     let mut opened = Vec::new();
     for volume in volumes {
         match repositories::open(job, volume, choose_access(job, volume)).await {
-            Ok(agent) => opened.push((volume, agent)),
+            Ok(agent) => opened.push(OpenVolume { volume, agent }),
             Err(reason) => results.add(volume, Err(reason)).await,
         }
     }
-    job.run_commands_before(&opened.iter().map(|(volume, _)| *volume).collect::<Vec<_>>()).await?;
-    // Volumes whose programs keep running need no copy. They are read before the commands after the copy run.
+    job.run_commands_before(&opened.iter().map(|open| open.volume).collect::<Vec<_>>()).await?;
+    // With `CopyMode::Run`, the containers keep running, and the volume is uploaded directly. The other
+    // volumes are copied first, and their copies are uploaded.
     let (mut direct, mut copied): (Vec<_>, Vec<_>) =
-        opened.into_iter().partition(|(volume, _)| volume.mode == CopyMode::Run);
+        opened.into_iter().partition(|open| open.volume.mode == CopyMode::Run);
     capture(job, copied.iter_mut().collect(), &mut DriverSnapshots::none()).await?;
     let at = job.core.proposer.now();
+    // The direct uploads come before `resume_programs`, because the commands that it runs may delete a dump
+    // from the volume.
     let mut uploads = Vec::new();
     for open in &mut direct {
         uploads.push(upload(job, open, at).await);
     }
     let warning = job.resume_programs().await;
     for (open, uploaded) in direct.iter_mut().zip(uploads) {
-        results.add(open.0, finish(job, open, uploaded, at, &warning).await).await;
+        let result = finish(job, open, uploaded, at, &warning).await;
+        results.add(open.volume, result).await;
     }
     for open in &mut copied {
         let uploaded = upload(job, open, at).await;
-        results.add(open.0, finish(job, open, uploaded, at, &warning).await).await;
+        let result = finish(job, open, uploaded, at, &warning).await;
+        results.add(open.volume, result).await;
     }
     Ok(())
 }
 
 /// Uploads a volume or its copy, and returns the id of the backup.
-async fn upload(job: &Job, (volume, agent): &mut OpenVolume<'_>, at: Timestamp) -> Result<String> {
+async fn upload(
+    job: &Job,
+    OpenVolume { volume, agent }: &mut OpenVolume<'_>,
+    at: Timestamp,
+) -> Result<String> {
     job.send_note(format!("storing {} in {}", volume.name, volume.locate_repository()?));
     let state = job.core.published.state();
     check_not_paused(&state, volume)?;
     let request = UploadBackup {
+        // The first name is the current one. A restored cluster has had others.
         cluster: list_cluster_names(&state).into_iter().next().unwrap_or_default(),
         at: at.0,
         stack: Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default().to_owned(),
+        // Only a job that a user has started has rights.
         by_hand: job.rights.is_some(),
         ..UploadBackup::default()
     };
@@ -173,10 +189,11 @@ async fn upload(job: &Job, (volume, agent): &mut OpenVolume<'_>, at: Timestamp) 
     Ok(id)
 }
 
-/// Deletes old backups after a good one, and returns its result.
+/// Deletes expired backups if the upload has succeeded, and returns the result of the new backup. `warning`
+/// is added to its message.
 async fn finish(
     job: &Job,
-    (volume, agent): &mut OpenVolume<'_>,
+    OpenVolume { volume, agent }: &mut OpenVolume<'_>,
     uploaded: Result<String>,
     at: Timestamp,
     warning: &str,
@@ -206,7 +223,8 @@ pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
 async fn record(job: &Job, name: &str, due: Option<Timestamp>, result: BackupResult, repository: &str) {
     let is_named = result.id.is_some() && job.core.published.state().level() >= Level::SIXTH;
     let repository = if is_named { repository.to_owned() } else { String::new() };
-    // If this fails, the volume was removed, or the next leader repeats a backup that is due.
+    // An error can be ignored. Either the volume was removed, or the leader has changed, and the next leader
+    // repeats a backup that is due.
     let _ = job
         .core
         .proposer

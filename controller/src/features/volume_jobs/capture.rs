@@ -4,6 +4,9 @@
 //! 2. The containers of all volumes are stopped or paused, as each volume's `CopyMode` says.
 //! 3. CSI drivers take their snapshots, and the agents copy the last changes.
 //! 4. The containers continue.
+//!
+//! To stop containers, the job *holds* their volumes: a replicated mark that stops the tasks until it is
+//! released.
 
 use std::time::Instant;
 
@@ -14,40 +17,45 @@ use super::{Job, JobVolume, agent_job::AgentJob, csi::DriverSnapshots, rounds::R
 use wharf_cluster::model::CopyMode;
 use wharf_proto::v1::{CopyRound, NoArguments, volume_step::Step};
 
-/// Volume and the job of its agent.
-pub(super) type OpenVolume<'a> = (&'a JobVolume, AgentJob);
+/// Volume with the stream to the agent that has it.
+pub(super) struct OpenVolume<'a> {
+    pub(super) volume: &'a JobVolume,
+    pub(super) agent: AgentJob,
+}
 
-/// Makes a complete copy in the job of each agent, has drivers make their snapshots, and lets the programs go
-/// on.
+/// Has each agent make a complete copy of its volume, and the CSI drivers their snapshots. The agents keep
+/// the copies for the next steps of the job.
 pub(super) async fn capture(
     job: &Job,
     mut volumes: Vec<&mut OpenVolume<'_>>,
     drivers: &mut DriverSnapshots<'_>,
 ) -> Result<()> {
-    let all = volumes.iter().map(|open| open.0).chain(drivers.volumes.iter().copied());
+    let all = volumes.iter().map(|open| open.volume).chain(drivers.volumes.iter().copied());
     let stopped: Vec<&JobVolume> = all.filter(|volume| volume.mode == CopyMode::Stop).collect();
     job.check_hold(&stopped)?;
-    for (volume, _) in &mut volumes {
+    for OpenVolume { volume, .. } in &mut volumes {
         job.send_note(format!("copying {} on {}", volume.name, volume.node_name));
     }
-    // All volumes take part in each round. Otherwise, a small one would change for as long as a large one is
-    // copied.
+    // All volumes take part in each round. Otherwise, the changes of a small volume would pile up while a
+    // large one is copied.
     let mut rounds = Rounds::default();
     loop {
         let start = Instant::now();
         run_steps(&mut volumes, |_| Some(Step::Copy(CopyRound::default()))).await?;
-        if !rounds.record(start.elapsed()) {
+        let is_another_round_useful = rounds.record(start.elapsed());
+        if !is_another_round_useful {
             break;
         }
     }
     job.hold(&stopped).await?;
     run_steps(&mut volumes, |mode| (mode == CopyMode::Pause).then_some(Step::Pause(NoArguments {}))).await?;
-    drivers.cut(job).await?;
+    drivers.take_snapshots(job).await?;
+    // The last round names the state in which the containers should be, and the agent verifies it.
     run_steps(&mut volumes, |mode| Some(Step::Copy(CopyRound { last: mode.to_string() }))).await?;
     job.check_still_held(&stopped)?;
     job.release().await;
     let state = job.core.published.state();
-    volumes.iter().try_for_each(|(volume, _)| volume.check_is_on_node(&state))
+    volumes.iter().try_for_each(|open| open.volume.check_is_on_node(&state))
 }
 
 /// Has all agents take a step at the same time.
@@ -56,7 +64,7 @@ async fn run_steps(
     choose_step: fn(CopyMode) -> Option<Step>,
 ) -> Result<()> {
     let mut steps = Vec::new();
-    for (volume, agent) in volumes {
+    for OpenVolume { volume, agent } in volumes {
         if let Some(step) = choose_step(volume.mode) {
             steps.push(
                 async move { agent.run(step).await.with_context(|| format!("volume {}", volume.name)) },

@@ -19,14 +19,15 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
-/// Longest time for which programs stay paused for a driver. Agents resume them after 30 seconds.
+/// Longest time for which containers stay paused for a driver. It is below the 30 seconds after which agents
+/// resume them by themselves.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Snapshots of drivers that are to have the data of one moment.
+/// Snapshots of several CSI volumes that must all have the data of one moment.
 pub(super) struct DriverSnapshots<'a> {
     pub(super) volumes: Vec<&'a JobVolume>,
     name: &'a str,
-    /// Jobs of the agents that have mounted the volumes.
+    /// Streams to the agents that have mounted the volumes, each with the mode of its volume.
     agents: Vec<(CopyMode, AgentJob)>,
 }
 
@@ -36,11 +37,16 @@ impl<'a> DriverSnapshots<'a> {
         let volumes: Vec<&JobVolume> = volumes.iter().filter(|volume| volume.is_csi).collect();
         let state = job.core.published.state();
         for volume in &volumes {
-            let (driver, mut csi) = find_record(&state, volume).map(|(driver, csi)| (driver, csi.clone()))?;
+            let (driver, record) = find_record(&state, volume)?;
             let failed = |reason: Obstacle| anyhow!("volume {} {reason}", volume.name);
+            // A dry run on a copy of the record.
+            let mut csi = record.clone();
             add_snapshot(&mut csi, name, state.now()).map_err(failed)?;
-            let places = csi.storage.handle.map(|handle| handle.topology).unwrap_or_default();
-            if !find_controller(&state, driver, &places)?.1.can_snapshot {
+            // This is the driver's controller plugin for the volume's topology, not a controller of the
+            // cluster.
+            let topology = csi.storage.handle.map(|handle| handle.topology).unwrap_or_default();
+            let (_, plugin) = find_controller(&state, driver, &topology)?;
+            if !plugin.can_snapshot {
                 return Err(failed(Obstacle(format!(
                     "belongs to CSI driver {driver}, which has no snapshots"
                 ))));
@@ -56,11 +62,11 @@ impl<'a> DriverSnapshots<'a> {
 
     /// Takes the snapshots: flushes the file systems, pauses the containers, waits until the drivers have
     /// fixed the point in time, and resumes the containers. The drivers may complete the snapshots later.
-    pub(super) async fn cut(&mut self, job: &Job) -> Result<()> {
+    pub(super) async fn take_snapshots(&mut self, job: &Job) -> Result<()> {
         let state = job.core.published.state();
         for volume in &self.volumes {
-            let attachments = &find_record(&state, volume)?.1.attachments;
-            for (node, _) in attachments.iter().filter(|(_, attachment)| attachment.is_active()) {
+            let (_, record) = find_record(&state, volume)?;
+            for (node, _) in record.attachments.iter().filter(|(_, attachment)| attachment.is_active()) {
                 self.agents.push((volume.mode, job.open_on(*node, volume).await?));
             }
         }
@@ -89,12 +95,15 @@ impl<'a> DriverSnapshots<'a> {
             ))
         })?;
         self.run_step(Step::Resume(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
-        // A task that has started on another node meanwhile was not paused, so the snapshot may be
-        // inconsistent.
-        let current = job.core.published.state();
+        self.check_no_new_users(&state, &job.core.published.state())
+    }
+
+    /// Fails if a volume whose containers were paused has been attached to another node during the snapshot.
+    /// A task there was not paused, so the snapshot may be inconsistent.
+    fn check_no_new_users(&self, state_before: &State, state_after: &State) -> Result<()> {
         for volume in self.volumes.iter().filter(|volume| volume.mode == CopyMode::Pause) {
-            let before = find_record(&state, volume)?.1;
-            let after = find_record(&current, volume)?.1;
+            let (_, before) = find_record(state_before, volume)?;
+            let (_, after) = find_record(state_after, volume)?;
             let was_active = |node| before.attachments.get(node).is_some_and(CsiAttachment::is_active);
             if after.attachments.iter().any(|(node, attachment)| attachment.is_active() && !was_active(node))
             {
@@ -104,6 +113,7 @@ impl<'a> DriverSnapshots<'a> {
         Ok(())
     }
 
+    /// Has each agent take a step, if `is_needed` is true for the mode of its volume.
     async fn run_step(&mut self, step: Step, is_needed: fn(CopyMode) -> bool) -> Result<()> {
         for (_, agent) in self.agents.iter_mut().filter(|(mode, _)| is_needed(*mode)) {
             agent.run(step.clone()).await?;
@@ -111,8 +121,8 @@ impl<'a> DriverSnapshots<'a> {
         Ok(())
     }
 
-    /// Keeps the snapshots, and waits until the drivers have completed them. They go on with that if the job
-    /// ends.
+    /// Marks the snapshots as `Kept`, and waits until the drivers have completed them. The drivers continue
+    /// even if the job ends.
     pub(super) async fn keep(self, job: &Job) -> Result<()> {
         drop(self.agents);
         for volume in &self.volumes {
@@ -145,7 +155,8 @@ pub(super) async fn remove_snapshot(job: &Job, volume: &JobVolume, name: &str) -
     wait_for_record(job, volume, |csi| (!csi.copies.contains_key(name)).then_some(Ok(()))).await
 }
 
-/// Has the driver create a volume from a snapshot. Returns the name of the copy for [`replace`].
+/// Has the driver create a volume from a snapshot. `previous` is the name that the current data will get as a
+/// snapshot. Returns the name of the copy for [`replace`].
 pub(super) async fn load(job: &Job, volume: &JobVolume, snapshot: &str, previous: &str) -> Result<String> {
     job.send_note(format!("asking the driver for a new volume from snapshot {snapshot} of {}", volume.name));
     let now = job.core.proposer.now();
@@ -169,6 +180,7 @@ pub(super) async fn replace(job: &Job, volume: &JobVolume, source: &str, previou
     change_csi_record(&job.core, &volume.name, |_, csi| finish_restore(csi, source, previous, now)).await
 }
 
+/// Changes the state of a snapshot. It is idempotent, so the snapshot may have the state `to` already.
 async fn set_state(
     job: &Job,
     volume: &JobVolume,
@@ -178,7 +190,8 @@ async fn set_state(
 ) -> Result<()> {
     let change = |_: &State, csi: &mut CsiVolume| {
         let copy = csi.copies.get_mut(name).filter(|copy| copy.state == from || copy.state == to);
-        copy.ok_or_else(|| Obstacle(format!("has no snapshot {name}")))?.state = to.clone();
+        let copy = copy.ok_or_else(|| Obstacle(format!("has no snapshot {name}")))?;
+        copy.state = to.clone();
         Ok(())
     };
     change_csi_record(&job.core, &volume.name, change).await
@@ -193,7 +206,9 @@ fn find_record<'a>(state: &'a State, volume: &JobVolume) -> Result<(&'a str, &'a
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
+    /// The driver has fixed the point in time, and returned a handle.
     Exists,
+    /// The copy is ready for use.
     IsComplete,
 }
 
@@ -211,8 +226,8 @@ async fn wait_for_copy(job: &Job, volume: &JobVolume, name: &str, wanted: Progre
     wait_for_record(job, volume, check).await
 }
 
-/// Waits until `check` has a result for the record of a volume, and tells the client what holds the volume
-/// up.
+/// Waits until `check` returns a result for the record of a volume. If the CSI loop is stuck with the volume
+/// meanwhile, tells the client why.
 async fn wait_for_record(
     job: &Job,
     volume: &JobVolume,
@@ -224,17 +239,19 @@ async fn wait_for_record(
             Ok((_, csi)) => csi,
             Err(reason) => return Some(Err(reason)),
         };
-        check(csi).or_else(|| {
-            let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
-            let has_job = true;
-            let plan = plan_volume(state, state.volume(&volume.name)?, &users, has_job, state.now());
-            let note = plan.describe(csi);
-            if plan.is_stuck(csi) && note != last_note {
-                job.send_note(format!("volume {}: {note}", volume.name));
-                last_note = note;
-            }
-            None
-        })
+        if let Some(result) = check(csi) {
+            return Some(result);
+        }
+        // Compute the CSI loop's next steps for the volume, only to describe them.
+        let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
+        let has_job = true;
+        let plan = plan_volume(state, state.volume(&volume.name)?, &users, has_job, state.now());
+        let note = plan.describe(csi);
+        if plan.is_stuck(csi) && note != last_note {
+            job.send_note(format!("volume {}: {note}", volume.name));
+            last_note = note;
+        }
+        None
     };
     wait_for_state(&job.core, check_state).await
 }

@@ -22,9 +22,13 @@ impl VolumeMover {
                 if volume.is_some_and(|volume| volume.nodes.contains_key(&self.to)) {
                     return Some(Ok(()));
                 }
+                // The volume is not on the new node. If the phase of the handover has ended nevertheless, it
+                // has failed.
                 let phase = volume.and_then(|volume| Some(volume.standby.as_ref()?.order.phase));
-                let reason = "the handover has failed; the log of its node's agent has the reason";
-                (phase != Some(StandbyPhase::Handover)).then(|| Err(anyhow!(reason)))
+                if phase == Some(StandbyPhase::Handover) {
+                    return None;
+                }
+                Some(Err(anyhow!("the handover has failed; the log of its node's agent has the reason")))
             };
             let result = self.run_until_cancelled(wait_for_state(&self.core, check).boxed()).await;
             self.client.send_result(result.map_err(|reason| {

@@ -46,15 +46,17 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Client = mpsc::UnboundedSender<Result<VolumeJobProgress, Status>>;
 
+/// State of one job. The `Mutex` fields record what `run` has to undo at the end.
 pub(crate) struct Job {
     pub(super) core: Arc<Core>,
     pub(super) sessions: Arc<Sessions>,
+    /// Entry in the list of running jobs, through which users see and cancel the job.
     pub(super) running: Arc<RunningJob>,
     /// `None` if a schedule has started the job.
     client: Option<Client>,
-    /// Roles of the client.
+    /// Roles of the client; `None` if a schedule has started the job.
     pub(super) rights: Option<Rights>,
-    /// Random id of the hold, from before it is proposed until it is released.
+    /// Random id of the hold. It is set before the hold is proposed, so that a cancelled job releases it too.
     hold: Mutex<Option<u64>>,
     /// Services whose commands after the copy have not run yet, each with a volume that it uses.
     pending_commands: Mutex<Vec<(ServiceId, JobVolume)>>,
@@ -116,7 +118,7 @@ impl Job {
             reason = wait_for_interruption(&self.core) => Err(reason),
         };
         self.resume_programs().await;
-        self.guard.lock().take();
+        *self.guard.lock() = None;
         if let Err(reason) = &result {
             tracing::warn!(reason = format!("{reason:#}"), "a job with volumes has failed");
         }
@@ -169,12 +171,13 @@ impl Job {
 
     /// Rejects volumes whose tasks cannot be stopped, before any work is done.
     pub(super) fn check_hold(&self, volumes: &[&JobVolume]) -> Result<()> {
+        // This is a dry run, so the id of the hold does not matter.
         let command = create_hold_command(volumes, 0);
         Ok(wharf_cluster::handlers::derive_events(&self.core.published.state(), &command).map(drop)?)
     }
 
-    /// Stops the tasks that use volumes, and waits until they have ended. None starts until
-    /// [`Job::resume_programs`].
+    /// Stops the tasks that use the volumes, and waits until they have ended. No task starts until the hold
+    /// is released.
     pub(super) async fn hold(&self, volumes: &[&JobVolume]) -> Result<()> {
         if volumes.is_empty() {
             return Ok(());
@@ -215,32 +218,33 @@ impl Job {
             let lease = Lease::take(&self.sessions, *service, Purpose::Backup).await;
             self.leases.lock().push(lease);
         }
-        let check =
-            |state: &State| (!services.iter().any(|id| is_about_to_run(state, *id))).then_some(Ok(()));
-        if check(&self.core.published.state()).is_none() {
-            self.send_note("waking a service that is asleep".to_owned());
-            // The caller reports a task that still does not run.
-            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
-        }
+        let is_waking = |state: &State| services.iter().any(|id| is_about_to_run(state, *id));
+        self.wait_while(is_waking, "waking a service that is asleep").await;
     }
 
-    /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as
-    /// they start.
+    /// Waits for tasks that have a command to run but are still starting. This is common, because the first
+    /// backup of a new service is due at once.
     async fn wait_for_starting_tasks(&self, volumes: &[&JobVolume]) {
-        let check = |state: &State| {
-            let is_starting = volumes.iter().any(|volume| {
+        let is_starting = |state: &State| {
+            volumes.iter().any(|volume| {
                 find_service_without_task(state, &volume.name).is_some()
                     && state
                         .tasks_using_volume(&volume.name)
                         .any(|task| task.status.state == TaskState::Starting)
-            });
-            (!is_starting).then_some(Ok(()))
+            })
         };
-        if check(&self.core.published.state()).is_none() {
-            self.send_note("waiting for a task that is starting".to_owned());
-            // The caller reports a task that still does not run.
-            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
+        self.wait_while(is_starting, "waiting for a task that is starting").await;
+    }
+
+    /// Waits up to `RESTART_TIMEOUT` while a condition holds, and sends `note` if there is anything to wait
+    /// for. A timeout is ignored, because `run_commands_before` then reports the task that does not run.
+    async fn wait_while(&self, condition: impl Fn(&State) -> bool + Send + Sync, note: &str) {
+        if !condition(&self.core.published.state()) {
+            return;
         }
+        self.send_note(note.to_owned());
+        let check = |state: &State| (!condition(state)).then_some(Ok(()));
+        let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
     }
 
     /// Runs the commands that the services of the volumes want before a copy, once for each task.
@@ -256,9 +260,13 @@ impl Job {
                     "service {service} has a command for the time before a copy, but no running task in which it may run"
                 );
             }
-            let later = find_commands(&state, &volume.name, CommandTime::After).into_iter();
-            let later = later.filter(|command| services.insert(command.service));
-            self.pending_commands.lock().extend(later.map(|command| (command.service, volume.clone())));
+            // Record the commands after the copy first, so that they also run if a command before it fails.
+            // They run once for each service.
+            for command in find_commands(&state, &volume.name, CommandTime::After) {
+                if services.insert(command.service) {
+                    self.pending_commands.lock().push((command.service, volume.clone()));
+                }
+            }
             for command in find_commands(&state, &volume.name, CommandTime::Before) {
                 if tasks.insert(command.task) {
                     self.run_command(volume, command).await?;
@@ -274,6 +282,8 @@ impl Job {
         self.release().await;
         let mut warning = String::new();
         loop {
+            // An entry is removed only after its commands have run. If this call is cancelled, the call in
+            // `run` repeats them.
             let Some((service, volume)) = self.pending_commands.lock().last().cloned() else {
                 self.leases.lock().clear();
                 return warning;
@@ -291,6 +301,7 @@ impl Job {
         }
     }
 
+    /// Releases the hold, so that the tasks of the volumes start again.
     pub(super) async fn release(&self) {
         let Some(number) = *self.hold.lock() else { return };
         // If this fails, the next leader releases the volumes.
@@ -298,6 +309,7 @@ impl Job {
         *self.hold.lock() = None;
     }
 
+    /// Waits until the service has a running task again, and runs its commands after the copy.
     async fn run_commands_after(&self, service: ServiceId, volume: &JobVolume) -> Result<()> {
         let find = |state: &State| {
             let mut commands = find_commands(state, &volume.name, CommandTime::After);
@@ -364,7 +376,8 @@ pub(super) async fn wait_until_unused(
         if let Some(id) = nodes.iter().find(is_lost) {
             return Some(Err(anyhow!("node {} does not respond", state.node_name(*id))));
         }
-        // After a failover, the task on the lost node never reports its end. It cannot reach this data.
+        // After a failover, the task on the lost node never reports its end. If the volume is local, that
+        // task cannot reach this data, so it is not waited for.
         let is_local = state.volume(volume).is_some_and(|volume| !volume.is_shared() && volume.csi.is_none());
         let is_left_behind = |node: NodeId| is_local && is_lost(&&node);
         let users = state.tasks_using_volume(volume).filter(|task| !task.node.is_some_and(is_left_behind));

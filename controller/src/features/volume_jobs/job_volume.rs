@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 
 use super::{locks::Resource, repositories::Access};
 use crate::core::Core;
@@ -27,13 +27,15 @@ pub(crate) struct JobVolume {
     pub(crate) is_csi: bool,
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
-    /// Name under which its backups are looked for.
+    /// Name under which backups are looked up. It differs from `name` if the backups of another volume are
+    /// listed or restored.
     pub(crate) source: String,
     pub(crate) policy: Option<Arc<BackupPolicy>>,
     /// True if `policy` is the policy of the request, and not the policy of a stack.
     pub(crate) is_policy_requested: bool,
     /// The cluster's repository at the start of the job.
     pub(crate) cluster_repository: Option<Arc<ClusterRepository>>,
+    /// Tells whether the containers are stopped, paused or left running during a copy.
     pub(crate) mode: CopyMode,
     /// True if the volume is not on `node`, which only reads its repository or gets the restored data.
     pub(crate) is_elsewhere: bool,
@@ -43,18 +45,27 @@ impl JobVolume {
     /// Returns a volume with its own settings, or the reason why it cannot be copied.
     pub(crate) fn find(state: &State, volume: &Volume) -> Result<Self> {
         let name = &volume.name;
+        if volume.removing {
+            bail!("volume {name} is being removed");
+        }
+        if volume.csi.is_some() {
+            // The driver has the data, so the node is only a dummy.
+            let found = JobVolume::new(state, volume, NodeId(0));
+            return Ok(JobVolume { is_csi: true, node_name: String::new(), ..found });
+        }
+        // A CSI volume gets its `csi` record when it is first used.
+        if state.is_csi_volume(volume) {
+            bail!("volume {name} has not been used yet");
+        }
+        // Agents can only copy the volumes that they store in their own directory.
+        if !volume.spec.is_directory() {
+            bail!(
+                "volume {name} has a driver or driver_opts: use the tools of the storage that has its data"
+            );
+        }
         let nodes: Vec<NodeId> = volume.nodes.keys().copied().collect();
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         let reason = match nodes[..] {
-            _ if volume.csi.is_some() && !volume.removing => {
-                let found = JobVolume::new(state, volume, NodeId(0));
-                return Ok(JobVolume { is_csi: true, node_name: String::new(), ..found });
-            }
-            _ if state.is_csi_volume(volume) && !volume.removing => "has not been used yet".to_owned(),
-            _ if !volume.spec.is_directory() && !volume.removing => {
-                "has a driver or driver_opts: use the tools of the storage that has its data".to_owned()
-            }
-            _ if volume.removing => "is being removed".to_owned(),
             _ if state.is_volume_lost(volume) => format!(
                 "was on a node that has left the cluster; {restore}to start with an empty one: wharf volume use {name} --node NODE"
             ),
@@ -69,6 +80,7 @@ impl JobVolume {
 
     /// Returns a volume for a job on a node that need not have it.
     pub(crate) fn find_for_node(state: &State, volume: &Volume, node: NodeId) -> Result<Self> {
+        // `find` handles a volume that the node has, and explains why the other cases are impossible.
         if volume.removing || !volume.spec.is_directory() || volume.nodes.contains_key(&node) {
             return JobVolume::find(state, volume);
         }
@@ -78,7 +90,7 @@ impl JobVolume {
     fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
         let name = volume.name.to_string();
         let cluster_repository = state.cluster_repository().cloned();
-        // The default settings use the cluster's repository.
+        // A volume without its own policy gets the default policy, which uses the cluster's repository.
         let policy = volume.spec.backup.clone().or_else(|| cluster_repository.is_some().then(Arc::default));
         let mode = policy
             .as_ref()
@@ -151,7 +163,7 @@ impl JobVolume {
         })
     }
 
-    /// Returns the volume and its repository.
+    /// Returns what a job has to lock: the volume and its repository.
     pub(super) fn list_resources(&self) -> impl Iterator<Item = Resource> + use<> {
         [Resource::Volume(self.name.clone())].into_iter().chain(self.find_repository_resource())
     }
@@ -165,16 +177,22 @@ impl JobVolume {
         let Some((own, theirs)) = self.policy.as_ref().zip(other.policy.as_ref()) else {
             return self.name == other.name;
         };
+        // Within the cluster's repository, each volume has its own restic repository.
         if own.uses_cluster_repository() {
             return self.name == other.name;
         }
+        // The same path on two nodes is two repositories.
         let is_directory = Repository::parse(&own.repository) == Ok(Repository::Directory);
         (&own.repository, &own.secrets) == (&theirs.repository, &theirs.secrets)
             && (!is_directory || self.node == other.node)
     }
 
     /// Fails unless the job may read the secrets of its repository now. `rights` are the permissions of the
-    /// user who has started it.
+    /// user who has started it, or `None` for a scheduled job.
+    ///
+    /// * A policy from the request needs the user's permits.
+    /// * A policy that a stack still declares is allowed.
+    /// * Otherwise, only the cluster's repository can be used, with the user's permits.
     pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
         let policy = self.find_policy()?;
         let check_permits = || {
@@ -185,8 +203,8 @@ impl JobVolume {
         if self.is_policy_requested {
             return check_permits();
         }
-        // A stack's policy is trusted only while the stack still declares it. Until then, its secrets cannot
-        // be removed. Afterwards, somebody else could create secrets with the same names.
+        // While a stack declares a policy, its secrets cannot be removed. Afterwards, somebody else could
+        // create secrets with the same names, so the policy is no longer trusted.
         let volumes = [&self.source, &self.name].into_iter().filter_map(|name| state.volume(name));
         let mut declared = volumes.filter_map(|volume| state.active_backup_policy(volume));
         if declared.any(|declared| {
@@ -216,7 +234,7 @@ impl JobVolume {
     ) -> Result<Step> {
         let policy = self.find_policy()?;
         let state = core.published.state();
-        // The job may have waited for a long time.
+        // Check again, because the job may have waited for a long time since the request was checked.
         self.check_policy(&state, rights)?;
         let read = |(purpose, name): (&String, &String)| {
             Ok((purpose.clone(), core.vault.read_secret(&state, name)?.into()))

@@ -1,4 +1,6 @@
-//! Copies a volume that no task uses as one archive. Agents without jobs for volumes support only this.
+//! Moves the data of a volume as one archive, while no task uses the volume. This is the fallback for older
+//! agents, which cannot copy in rounds. The leader relays the messages from the source agent to the target
+//! agent.
 
 use std::time::Instant;
 

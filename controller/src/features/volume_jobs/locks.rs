@@ -16,7 +16,7 @@ use crate::core::{Core, Extension};
 pub(super) enum Resource {
     Volume(String),
     Repository(String),
-    /// The settings of the cluster's repository, and its section for the state.
+    /// The settings of the cluster's repository, and the backups of the replicated state in it.
     StateBackups,
 }
 
@@ -56,8 +56,9 @@ impl ResourceLocks {
         send_note: impl Fn(String),
     ) -> ResourceGuard {
         let mut changes = self.busy.subscribe();
-        let mut noted = String::new();
+        let mut noted_job_id = String::new();
         loop {
+            // Check and take the resources atomically. The closure returns whether it has changed them.
             let mut holder = None;
             self.busy.send_if_modified(|busy| {
                 holder = resources.iter().find_map(|resource| busy.get(resource)).cloned();
@@ -69,8 +70,8 @@ impl ResourceLocks {
             let Some((id, note)) = holder.map(|holder| (holder.id.clone(), holder.describe_wait())) else {
                 break;
             };
-            if noted != id {
-                noted = id;
+            if noted_job_id != id {
+                noted_job_id = id;
                 send_note(note);
             }
             // This cannot fail, because `self` has the sender.

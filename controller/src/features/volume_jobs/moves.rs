@@ -1,9 +1,10 @@
 //! Moves a volume: copies its data in rounds while its tasks run, stops them, copies the last changes, and
 //! ends the move.
 //!
-//! The state contains the move only from the stop on. Until its end is committed, the volume stays on its old
-//! node. If the client or an agent disconnects or the leader changes, the move ends as incomplete. This
-//! controller or the next leader, which finds the move in the state, records that.
+//! The replicated state contains the move only after the pre-copy, from the command that stops the tasks.
+//! Until its end is committed, the volume stays on its old node. If the client or an agent disconnects or the
+//! leader changes, the move ends as incomplete. This controller or the next leader, which finds the move in
+//! the state, records that.
 //!
 //! ```text
 //!  lock --> pre-copy --MoveVolume--> tasks stop --> last copy --EndVolumeMove--> on the new node
@@ -46,10 +47,21 @@ use wharf_proto::v1::{
 pub(crate) struct VolumeMover {
     pub(crate) core: Arc<Core>,
     pub(crate) sessions: Arc<Sessions>,
+    /// Name of the volume.
     pub(crate) name: String,
     pub(crate) to: NodeId,
     pub(crate) request_id: RequestId,
     pub(crate) client: MoveClient,
+}
+
+/// Step at which a move begins.
+enum FirstStep {
+    /// The volume has data on this node.
+    PreCopy(NodeId),
+    /// The state has the move already, as it does when a request is repeated.
+    LastCopy(VolumeMove),
+    /// The volume is on the new node already.
+    Done,
 }
 
 impl VolumeMover {
@@ -58,19 +70,23 @@ impl VolumeMover {
         if self.core.published.state().volume(&self.name).is_some_and(|volume| volume.standby.is_some()) {
             return self.start_handover().await;
         }
+        // A dry run of the command shows whether there is data to copy.
         let events = derive_events(&self.core.published.state(), &self.create_command()).unwrap_or_default();
         let from = events.iter().find_map(|event| match event {
             Event::VolumeMoving { moving, .. } => Some(moving.as_ref()?.from),
             _ => None,
         });
-        // If the dry run has found data to copy, the pre-copy comes before the proposal. Otherwise, there is
-        // no data, or the move is rejected, or this request is a retry, and the proposal shows which.
-        let moving = if from.is_some() { None } else { self.propose_move().await? };
+        let first_step = match from {
+            Some(from) => FirstStep::PreCopy(from),
+            // There is no data, or the move is rejected, or this request is a retry. The proposal shows
+            // which.
+            None => self.propose_move().await?.map_or(FirstStep::Done, FirstStep::LastCopy),
+        };
         tokio::spawn(async move {
-            let result = match (from, moving) {
-                (Some(from), _) => self.run(from).boxed().await,
-                (None, Some(moving)) => self.finish(moving, None).boxed().await,
-                (None, None) => Ok(()),
+            let result = match first_step {
+                FirstStep::PreCopy(from) => self.run(from).boxed().await,
+                FirstStep::LastCopy(moving) => self.finish(moving, None).boxed().await,
+                FirstStep::Done => Ok(()),
             };
             if let Err(status) = &result {
                 tracing::warn!(volume = self.name, reason = status.message(), "a volume was not moved");
@@ -114,7 +130,8 @@ impl VolumeMover {
             .run_until_cancelled(prepare.boxed())
             .await
             .map_err(|reason| self.describe_failure(from, &reason))?;
-        // A cancelled proposal could still commit, and nobody would end that move. So it is not cancelled.
+        // The proposal is outside of `run_until_cancelled`. A cancelled proposal could still commit, and
+        // nobody would end that move.
         match self.propose_move().await? {
             Some(moving) if moving.from == from => self.finish(moving, transfer).boxed().await,
             // The volume has changed its node during the pre-copy, which is therefore useless.
@@ -134,7 +151,8 @@ impl VolumeMover {
         }
     }
 
-    /// Copies most of the data. Returns `None` if an agent can only copy a volume as a whole.
+    /// Copies most of the data while the tasks run. Returns `None` if an agent is too old for that, and can
+    /// only copy a volume as a whole.
     async fn copy_while_running(&self, from: NodeId) -> Result<Option<Transfer>> {
         let from_name = self.find_node_name(from);
         let to_name = self.find_node_name(self.to);
@@ -149,7 +167,8 @@ impl VolumeMover {
                 return Err(reason);
             }
             (Err(OpenError::Refused(reason)), _) | (_, Err(OpenError::Refused(reason))) => {
-                // Such an agent knows no limits, and would reject the volume's tasks.
+                // An agent that refuses is too old. It supports no size limits either, and would reject the
+                // volume's tasks.
                 if state.volume(&self.name).is_some_and(|volume| volume.spec.size_limit().is_some()) {
                     bail!("it has a size limit, which needs newer agents ({reason})");
                 }
@@ -184,7 +203,8 @@ impl VolumeMover {
         }
     }
 
-    /// Copies the rest while no task uses the volume, and records the end of the move.
+    /// Waits until no task uses the volume, copies the rest, and records the end of the move. Without the
+    /// `transfer` of a pre-copy, it copies the whole volume.
     async fn finish(&self, moving: VolumeMove, transfer: Option<Transfer>) -> Result<(), Status> {
         let copy = async {
             wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
@@ -206,7 +226,8 @@ impl VolumeMover {
             number: moving.number,
             complete: copied.is_ok(),
         };
-        // If this fails, the next leader ends the move as incomplete.
+        // If the leader changes before this command is committed, the next leader ends the move as
+        // incomplete.
         match (copied, self.core.proposer.propose_with_retry(end).await) {
             (Ok(()), Ok(_)) => Ok(()),
             (Ok(()), Err(WriteError::Rejected(reason))) => {

@@ -14,8 +14,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
 
-/// Largest number of backups that are deleted after a new one, so that the event can name them all. The
-/// others follow later.
+/// Largest number of expired backups that are deleted after a new backup, so that its result can name them
+/// all. The others are deleted after later backups.
 const MAX_DELETED: usize = 50;
 
 /// Use of a repository.
@@ -39,7 +39,8 @@ impl Access {
     }
 }
 
-/// Returns the access for a new backup. Creating a repository that had backups would hide their loss.
+/// Returns the access for a new backup. A repository that has had backups must exist, because creating it
+/// again would hide their loss.
 pub(super) fn choose_access(job: &Job, volume: &JobVolume) -> Access {
     let state = job.core.published.state();
     let found = state.volume(&volume.name).zip(volume.locate_repository().ok());
@@ -58,8 +59,8 @@ pub(super) async fn open(job: &Job, volume: &JobVolume, access: Access) -> Resul
     Ok(agent)
 }
 
-/// Returns the backups of a volume in the open repository with which the job's user may do something, the
-/// oldest first.
+/// Returns the backups of a volume in the open repository, the oldest first. It leaves out those for which
+/// the job's user lacks the permission for `action`.
 pub(super) async fn read_list(
     job: &Job,
     agent: &mut AgentJob,
@@ -87,14 +88,14 @@ pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the backups that the rules of a volume do not keep. Returns a text that names them, or says why
-/// they stay.
+/// Deletes the backups that the retention rules of a volume do not keep. Returns a text that names them, or
+/// says why they stay. It is empty if none has expired.
 pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &JobVolume) -> String {
     let Some(policy) = volume.policy.as_deref().filter(|policy| !policy.keep.is_empty()) else {
         return String::new();
     };
-    // With a schedule, a manual backup deletes nothing, because its user may be about to restore an older
-    // backup.
+    // If the volume has a schedule, a backup that a user has started (with `rights`) deletes nothing. The
+    // user may be about to restore an older backup.
     if policy.schedule.is_some() && job.rights.is_some() {
         return String::new();
     }
@@ -103,12 +104,16 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
         let backups = Vec::from_iter(copies.iter().map(convert));
         let state = job.core.published.state();
-        // The data may have been replaced, or the rules changed, since the start of the job.
-        let current = state
+        // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
+        // replaced meanwhile, which pauses its backups.
+        let Some(current) = state
             .volume(&volume.name)
-            .filter(|found| !found.backups.paused && state.active_backup_policy(found) == Some(policy));
-        let own =
-            backups.iter().filter(|backup| current.is_some_and(|current| backup.is_own(&state, current)));
+            .filter(|found| !found.backups.paused && state.active_backup_policy(found) == Some(policy))
+        else {
+            return Ok(String::new());
+        };
+        // The repository can also have backups of other clusters, and of earlier volumes with this name.
+        let own = backups.iter().filter(|backup| backup.is_own(&state, current));
         let expired = find_expired(policy, own, job.core.proposer.now());
         delete_backups(agent, &expired).await
     };
@@ -156,15 +161,19 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
     let mut rest = Vec::from_iter(volumes);
     let mut failures = Vec::new();
+    // Each pass takes all remaining volumes that share the repository of the first one.
     while let Some(&first) = rest.first() {
         let same: Vec<_> = rest.extract_if(.., |other| other.shares_repository_with(first)).collect();
         let failure = check_repository(job, first).await.err();
-        // The result is the status of the volumes' own repository only if the user has named no other.
+        // If the request has named the repository, the result says nothing about the volumes' own repository,
+        // so it is not recorded.
         if !first.is_policy_requested {
             record_check(job, same.iter().map(|volume| volume.name.clone()).collect(), failure.as_ref())
                 .await;
         }
-        failures.extend(failure.map(|reason| format!("the repository of {}: {reason:#}", first.name)));
+        if let Some(reason) = failure {
+            failures.push(format!("the repository of {}: {reason:#}", first.name));
+        }
     }
     if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("; "))) }
 }
@@ -175,6 +184,7 @@ async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {
     agent.run(Step::CheckRepository(NoArguments {})).await.map(drop)
 }
 
+/// Records the result of a check with these volumes. The state supports that from feature level 6 on.
 pub(super) async fn record_check(job: &Job, names: Vec<String>, failure: Option<&Error>) {
     if job.core.published.state().level() >= Level::SIXTH {
         let check = RepositoryCheck {

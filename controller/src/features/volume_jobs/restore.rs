@@ -5,7 +5,11 @@
 //!    nothing.
 //! 3. The agents swap the data. The previous data becomes the snapshot `before-restore-TIME`. If one swap
 //!    fails, the earlier swaps are undone.
-//! 4. The job records the new data in the state, and waits until standbys have received it.
+//! 4. The job records the new data in the state, and waits until standbys (the copies on other nodes, for
+//!    failover) have received it.
+//!
+//! For the volume of a CSI driver, the driver creates a new volume in step 1, and the swap only changes the
+//! state.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,6 +38,21 @@ pub(super) enum Origin<'a> {
     Backup(&'a str),
 }
 
+/// New data that is ready to replace the data of the volumes.
+struct Prepared<'a> {
+    /// Volumes on nodes. Their agents have the new data.
+    agents: Vec<OpenVolume<'a>>,
+    /// Volumes of CSI drivers, each with the name of the copy that has the new data.
+    in_drivers: Vec<(&'a JobVolume, String)>,
+}
+
+/// Step with which an agent loads the new data, and the note for the client.
+struct LoadStep {
+    note: String,
+    step: Step,
+}
+
+/// Restores the volumes together.
 pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>) -> Result<()> {
     let resources = match origin {
         Origin::Snapshot(_) => volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect(),
@@ -45,41 +64,15 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
     let snapshot =
         format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
-    // Volumes of CSI drivers, each with the name of its new data.
-    let mut in_drivers = Vec::new();
-    let prepare = async {
-        let held = Vec::from_iter(volumes);
-        job.check_hold(&held)?;
-        check_new_nodes(job, volumes)?;
-        let loaded = Box::pin(load(job, volumes, origin)).await;
-        if loaded.is_err() && matches!(origin, Origin::Snapshot(_)) {
-            volumes.iter().for_each(|volume| standbys::name_former_nodes(job, volume));
-        }
-        let agents = loaded?;
-        if let Origin::Snapshot(name) = origin {
-            for volume in volumes.iter().filter(|volume| volume.is_csi) {
-                in_drivers.push((volume, csi::load(job, volume, name, &snapshot).await?));
-            }
-        }
-        job.hold(&held).await?;
-        for (volume, _) in &in_drivers {
-            csi::wait_until_detached(job, volume).await?;
-        }
-        check_new_nodes(job, volumes)?;
-        // Programs must not start with some volumes restored and others not.
-        job.running.commit()?;
-        anyhow::Ok(agents)
-    };
-    let mut agents = prepare.await.context("nothing was restored")?;
-    for index in 0..agents.len() {
-        if let Err(reason) = agents[index].1.run(Step::Replace(snapshot.clone())).await {
-            let failure = format!("cannot replace the data of {}: {reason:#}", agents[index].0.name);
-            bail!(failure + &undo(&mut agents[..index], &snapshot).await);
-        }
-    }
+    let Prepared { mut agents, in_drivers } =
+        prepare(job, volumes, origin, &snapshot).await.context("nothing was restored")?;
+    swap_data(&mut agents, &snapshot).await?;
+    // A standby must not take over with the data from before the restore.
     for volume in volumes {
         standbys::invalidate_copy(job, &volume.name).await?;
     }
+    // Declare that the node has the right data. This resumes paused backups, and assigns a volume without a
+    // node to this node.
     if matches!(origin, Origin::Backup(_)) && job.core.published.state().level() >= Level::SIXTH {
         for volume in volumes {
             job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
@@ -92,11 +85,12 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
         }
     }
     for (volume, source) in in_drivers {
-        // This only changes the state, so it fails only with the leader, which then cannot undo anything.
+        // A failure is not undone: this only changes the state, so it fails only if the leadership is lost.
         csi::replace(job, volume, &source, &snapshot).await?;
         job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
     }
-    for (volume, agent) in &mut agents {
+    // Tell the user about the snapshot of the previous data, if the agent has made one.
+    for OpenVolume { volume, agent } in &mut agents {
         let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await.unwrap_or_default().copies;
         if snapshots.iter().any(|other| other.id == snapshot) {
             job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
@@ -105,7 +99,57 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     standbys::wait_for_copies(job, volumes).await
 }
 
-/// Fails if a volume cannot get the node on which it is restored.
+/// Steps 1 and 2: loads the new data, and stops the tasks. `snapshot` is the name for the previous data.
+async fn prepare<'a>(
+    job: &Job,
+    volumes: &'a [JobVolume],
+    origin: Origin<'_>,
+    snapshot: &str,
+) -> Result<Prepared<'a>> {
+    let held = Vec::from_iter(volumes);
+    job.check_hold(&held)?;
+    check_new_nodes(job, volumes)?;
+    let loaded = Box::pin(load(job, volumes, origin)).await;
+    if loaded.is_err() && matches!(origin, Origin::Snapshot(_)) {
+        // The snapshot may be on a node that had the volume before a failover, so name these nodes.
+        for volume in volumes {
+            standbys::name_former_nodes(job, volume);
+        }
+    }
+    let agents = loaded?;
+    let mut in_drivers = Vec::new();
+    if let Origin::Snapshot(name) = origin {
+        for volume in volumes.iter().filter(|volume| volume.is_csi) {
+            in_drivers.push((volume, csi::load(job, volume, name, snapshot).await?));
+        }
+    }
+    job.hold(&held).await?;
+    for (volume, _) in &in_drivers {
+        csi::wait_until_detached(job, volume).await?;
+    }
+    // Check again, because loading can take a long time.
+    check_new_nodes(job, volumes)?;
+    // From here on, the job cannot be cancelled. Otherwise, tasks could start with some volumes restored and
+    // others not.
+    job.running.commit()?;
+    Ok(Prepared { agents, in_drivers })
+}
+
+/// Step 3: has each agent swap the data of its volume. If one fails, the earlier swaps are undone.
+async fn swap_data(agents: &mut [OpenVolume<'_>], snapshot: &str) -> Result<()> {
+    for index in 0..agents.len() {
+        let OpenVolume { volume, agent } = &mut agents[index];
+        if let Err(reason) = agent.run(Step::Replace(snapshot.to_owned())).await {
+            let failure = format!("cannot replace the data of {}: {reason:#}", volume.name);
+            let undo_results = undo(&mut agents[..index], snapshot).await;
+            bail!(failure + &undo_results);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a volume that is restored on a new node (`is_elsewhere`) cannot be assigned to that node. It uses
+/// a dry run of the command that assigns it.
 fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     let state = job.core.published.state();
     volumes.iter().filter(|volume| volume.is_elsewhere).try_for_each(|volume| {
@@ -119,7 +163,7 @@ fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
 /// Gives volumes their previous data again, and returns the result for the end of a message.
 async fn undo(replaced: &mut [OpenVolume<'_>], snapshot: &str) -> String {
     let mut results = Vec::new();
-    for (volume, agent) in replaced {
+    for OpenVolume { volume, agent } in replaced {
         results.push(match agent.run(Step::UndoReplace(snapshot.to_owned())).await {
             Ok(_) => format!("; {} has its previous data again", volume.name),
             Err(reason) => format!(
@@ -131,18 +175,19 @@ async fn undo(replaced: &mut [OpenVolume<'_>], snapshot: &str) -> String {
     results.concat()
 }
 
-/// Has the agents put the data beside the volumes.
+/// Has the agents put the new data beside the volumes.
 async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Result<Vec<OpenVolume<'a>>> {
     let mut agents = Vec::new();
+    // One step for each agent, in the same order.
     let mut steps = Vec::new();
     match origin {
         Origin::Snapshot(name) => {
             for volume in volumes.iter().filter(|volume| !volume.is_csi) {
-                agents.push((volume, job.open(volume).await?));
-                steps.push((
-                    format!("copying snapshot {name} of {}", volume.name),
-                    Step::LoadSnapshot(name.to_owned()),
-                ));
+                agents.push(OpenVolume { volume, agent: job.open(volume).await? });
+                steps.push(LoadStep {
+                    note: format!("copying snapshot {name} of {}", volume.name),
+                    step: Step::LoadSnapshot(name.to_owned()),
+                });
             }
         }
         Origin::Backup(wanted) => {
@@ -159,26 +204,12 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
                     drop_misdated(&mut backups, id, job.core.proposer.now().0);
                 }
                 lists.push((volume.source.as_str(), backups));
-                agents.push((volume, agent));
+                agents.push(OpenVolume { volume, agent });
             }
-            let clusters = list_cluster_names(&job.core.published.state());
-            for SavedCopy { volume, id, created, .. } in choose_backups(&lists, wanted, &clusters)? {
-                let newest =
-                    lists.iter().filter(|(name, _)| *name == volume).find_map(|(_, backups)| backups.last());
-                if let Some(newer) = newest.filter(|newest| wanted == LATEST && newest.created > created) {
-                    job.send_note(format!(
-                        "backup {} of {volume} is newer, but of another cluster or moment",
-                        newer.id
-                    ));
-                }
-                steps.push((
-                    format!("getting backup {id} of {volume} from {}", format_time(created)),
-                    Step::Download(id),
-                ));
-            }
+            steps = plan_downloads(job, &lists, wanted)?;
         }
     }
-    for ((volume, agent), (note, step)) in agents.iter_mut().zip(steps) {
+    for (OpenVolume { volume, agent }, LoadStep { note, step }) in agents.iter_mut().zip(steps) {
         job.send_note(note);
         for step in [step, Step::Sync(NoArguments {})] {
             agent.run(step).await.with_context(|| format!("volume {}", volume.name))?;
@@ -187,8 +218,32 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
     Ok(agents)
 }
 
-/// Leaves out the backups that seem newer than the last good one only because the cluster's time was set back
-/// between them.
+/// Chooses a backup from each of `lists`, and returns the steps that download them. Tells the user if
+/// `latest` skips a newer backup.
+fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> Result<Vec<LoadStep>> {
+    let clusters = list_cluster_names(&job.core.published.state());
+    let mut steps = Vec::new();
+    for SavedCopy { volume, id, created, .. } in choose_backups(lists, wanted, &clusters)? {
+        let newest = lists.iter().filter(|(name, _)| *name == volume).find_map(|(_, backups)| backups.last());
+        if wanted == LATEST
+            && let Some(newest) = newest
+            && newest.created > created
+        {
+            job.send_note(format!(
+                "backup {} of {volume} is newer, but of another cluster or moment",
+                newest.id
+            ));
+        }
+        steps.push(LoadStep {
+            note: format!("getting backup {id} of {volume} from {}", format_time(created)),
+            step: Step::Download(id),
+        });
+    }
+    Ok(steps)
+}
+
+/// Removes this cluster's backups that are dated after both the last good backup and the current time. They
+/// are from before the cluster's time was set back, and only seem to be the newest.
 fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
     let Some(last) = backups.iter().find(|backup| backup.id == last_good).cloned() else { return };
     backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
@@ -206,9 +261,9 @@ fn choose_backups(
 ) -> Result<Vec<SavedCopy>> {
     let names = lists.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(" ");
     let all = || lists.iter().flat_map(|(_, backups)| backups);
-    let own = clusters.iter().find(|cluster| all().any(|backup| backup.cluster == **cluster));
+    let own_cluster = clusters.iter().find(|cluster| all().any(|backup| backup.cluster == **cluster));
     let is_wanted = |backup: &&SavedCopy| match wanted {
-        LATEST => own.is_none_or(|own| backup.cluster == *own),
+        LATEST => own_cluster.is_none_or(|own| backup.cluster == *own),
         "" => false,
         // Users may have the long id that restic can print.
         _ => backup.id.starts_with(wanted) || wanted.starts_with(&backup.id),
@@ -222,6 +277,8 @@ fn choose_backups(
         }
         _ => {}
     }
+    // Backups that were made together have the same time and cluster. Take the newest candidate for which
+    // every volume has such a backup.
     let find_same_moment = |chosen: &SavedCopy| {
         let is_match = |other: &&SavedCopy| {
             if other.volume == chosen.volume {
@@ -239,7 +296,7 @@ fn choose_backups(
 }
 
 pub(super) fn format_time(millis: u64) -> String {
-    /// End of the year 9999, after which there is no such text.
+    /// End of the year 9999. RFC 3339 cannot express later times.
     const MAX_MILLIS: u64 = 253_402_300_799_000;
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(millis.min(MAX_MILLIS))).to_string()
 }

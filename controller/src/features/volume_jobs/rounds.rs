@@ -16,13 +16,17 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Records a round, and returns whether another round is likely to shorten the downtime. It is not if the
-    /// round was short already, or not 20 % shorter than the previous round: then the containers write as
-    /// fast as the copy, or most of the time is spent on finding the changes.
+    /// Records a round, and returns whether another round is likely to shorten the downtime. It returns false
+    /// in these cases:
+    ///
+    /// * The round was short already.
+    /// * The round was not 20 % shorter than the previous one. Then the containers write as fast as the copy,
+    ///   or most of the time is spent on finding the changes.
+    /// * `MAX_ROUNDS` is reached.
     pub(super) fn record(&mut self, duration: Duration) -> bool {
         self.count += 1;
-        let is_shrinking =
-            self.last_duration.replace(duration).is_none_or(|last| duration < last.mul_f64(0.8));
+        let is_shrinking = self.last_duration.is_none_or(|last| duration < last.mul_f64(0.8));
+        self.last_duration = Some(duration);
         duration > SHORT_ROUND && is_shrinking && self.count < MAX_ROUNDS
     }
 }

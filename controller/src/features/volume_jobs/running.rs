@@ -32,7 +32,7 @@ const MAX_ENDED: usize = 100;
 pub(crate) struct RunningJobs {
     /// A job leaves this list when it is dropped.
     running: Mutex<Vec<Weak<RunningJob>>>,
-    /// Results with the stacks whose roles apply, the oldest first.
+    /// Results, the oldest first. Each has the `stacks` of its job.
     ended: Mutex<VecDeque<(Vec<String>, EndedVolumeJob)>>,
 }
 
@@ -47,7 +47,8 @@ pub(crate) struct RunningJob {
     pub(crate) id: String,
     kind: &'static str,
     pub(crate) volumes: Vec<String>,
-    /// Stacks whose roles apply.
+    /// Stacks that own the job's volumes and task. A user needs a role in all of them to see or cancel the
+    /// job.
     stacks: Vec<String>,
     started: Timestamp,
     status: Mutex<JobStatus>,
@@ -66,7 +67,7 @@ struct JobStatus {
 }
 
 impl RunningJobs {
-    /// Adds a job with these volumes. `stack` is the stack of the task which it moves.
+    /// Adds a job with these volumes. If the job moves a task, `stack` is the stack of that task.
     pub(crate) fn add(
         &self,
         state: &State,
@@ -79,8 +80,9 @@ impl RunningJobs {
         let started = crate::base::clock::now();
         let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
-        // Ids are derived from the clock, so that a user who cancels a job of an earlier leader does not hit
-        // another job.
+        // The id is the lower 32 bits of the time in milliseconds, or the next free number. A counter would
+        // restart with each leader, and a user who cancels the job of an earlier leader could hit another
+        // job.
         let others: Vec<_> = jobs.iter().filter_map(Weak::upgrade).collect();
         let mut ids = (started.0..).map(|number| format!("{:08x}", number & 0xffff_ffff));
         let id = ids.find(|id| others.iter().all(|other| other.id != *id)).unwrap_or_default();
@@ -104,8 +106,8 @@ impl RunningJobs {
         jobs.iter().filter_map(Weak::upgrade).filter(|job| job.is_allowed(rights, Action::Read)).collect()
     }
 
-    /// Remembers how a user's job has ended. The console does not wait for it, and the state has only the
-    /// results of backups.
+    /// Remembers how a user's job has ended. The web console does not wait for the end of a job and reads the
+    /// result from here, because the replicated state has only the results of backups.
     pub(super) fn record_end(&self, job: &RunningJob, failure: Option<&Error>) {
         if job.kind == LIST {
             return;
@@ -124,8 +126,8 @@ impl RunningJobs {
         ended.push_back((job.stacks.clone(), result));
     }
 
-    /// Returns the results of the jobs that a user could have started, the oldest first. A failure can name a
-    /// repository that only the job's request had.
+    /// Returns the results of the jobs that a user could have started, the oldest first. The role to read is
+    /// not enough, because a failure can name a repository that only the job's request had.
     pub(crate) fn list_ended(&self, rights: &Rights) -> Vec<EndedVolumeJob> {
         let ended = self.ended.lock();
         let allowed = ended.iter().filter(|(stacks, _)| allows_job(rights, Action::Deploy, stacks));
@@ -158,6 +160,7 @@ impl RunningJob {
     pub(super) fn record_progress(&self, volume: &str, progress: StepProgress) {
         let mut status = self.status.lock();
         status.progress.insert(volume.to_owned(), progress);
+        // Waiting for restic's lock on the repository is no progress.
         if !progress.waits_for_lock {
             status.advanced = crate::base::clock::now().0;
         }
@@ -173,7 +176,7 @@ impl RunningJob {
         Ok(())
     }
 
-    /// Returns the reason for the end, if a user has cancelled the job.
+    /// Fails if a user has cancelled the job.
     pub(super) fn check_not_cancelled(&self) -> Result<()> {
         if self.cancelled.is_cancelled() { Err(anyhow!(CANCELLED)) } else { Ok(()) }
     }
@@ -213,6 +216,7 @@ impl RunningJob {
     pub(crate) fn describe(&self) -> RunningVolumeJob {
         let status = self.status.lock();
         let parts = || status.progress.values();
+        // A total of 0 means that it is unknown.
         let count_bytes =
             |part: &StepProgress| if part.total > 0 { part.bytes.min(part.total) } else { part.bytes };
         let lock = if parts().any(|part| part.waits_for_lock) {

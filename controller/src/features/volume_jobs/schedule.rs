@@ -1,5 +1,6 @@
-//! Loop that starts the backups of the state and of volumes, and the checks of their repositories, when they
-//! are due. They end with this loop, and the next leader repeats them.
+//! Loop of the leader that starts scheduled jobs when they are due: backups of the replicated state, backups
+//! of volumes, and checks of their repositories. The jobs are aborted when this loop ends, and the next
+//! leader repeats them.
 
 use std::{
     collections::BTreeMap,
@@ -29,14 +30,15 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
     loop {
         tokio::time::sleep(INTERVAL).await;
         while jobs.try_join_next().is_some() {}
-        running.retain(|_, job| !job.is_finished());
         // Finished jobs are removed before the state is read. The state then has their results, so they are
         // no longer due.
+        running.retain(|_, job| !job.is_finished());
         state_backup = state_backup.filter(|job| !job.is_finished());
         let state = core.published.state();
         if state_backup.is_none()
             && let Some(due) = find_due_state_backup(&state, core.proposer.now())
         {
+            // The node that has stored the last backup is tried first, so wait for it.
             let last_node = state.cluster_repository().and_then(|repository| repository.node);
             if last_node.is_some_and(|node| sessions.is_responding(node)) || started.elapsed() > CONNECT_TIME
             {

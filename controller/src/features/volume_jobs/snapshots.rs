@@ -2,9 +2,16 @@
 
 use anyhow::{Context, Result, bail};
 
-use super::{Job, JobVolume, capture::capture, csi, locks::Resource, standbys};
+use super::{
+    Job, JobVolume,
+    capture::{OpenVolume, capture},
+    csi,
+    locks::Resource,
+    standbys,
+};
 use wharf_proto::v1::{NoArguments, volume_step::Step};
 
+/// Makes a snapshot `name` of each volume. All of them have the data of one moment.
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
     job.lock_resources(volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect()).await;
     let mut opened = Vec::new();
@@ -15,12 +22,15 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
         if existing.iter().any(|snapshot| snapshot.id == name) {
             bail!("volume {} already has a snapshot {name}: choose another name", volume.name);
         }
-        opened.push((volume, agent));
+        opened.push(OpenVolume { volume, agent });
     }
+    // Run the services' own commands, such as a database dump. Then copy the volumes, and let the services
+    // continue.
     job.run_commands_before(&Vec::from_iter(volumes)).await?;
     capture(job, opened.iter_mut().collect(), &mut drivers).await?;
     job.resume_programs().await;
-    for (volume, agent) in &mut opened {
+    // The copies are temporary until they are kept as snapshots.
+    for OpenVolume { volume, agent } in &mut opened {
         agent
             .run(Step::KeepSnapshot(name.to_owned()))
             .await
@@ -31,6 +41,7 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
 
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
+        // After a failover, older snapshots are on another node. This tells the user where.
         standbys::name_former_nodes(job, volume);
         job.send_copies(if volume.is_csi {
             csi::list_snapshots(job, volume)?

@@ -15,12 +15,14 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Number of attempts to begin an epoch. The leader's own steps can come between reading the order and the
-/// proposal.
+/// Number of attempts to begin an epoch. The command is rejected if the leader's loop for standbys changes
+/// the volume's record between the read and the proposal.
 const ATTEMPTS: usize = 3;
 
 /// Returns the command that begins a new epoch with the same standby, if the volume has one.
 fn create_new_epoch(state: &State, name: &str) -> Option<Command> {
+    // The *order* names the writer and the standby of a *unit*, a group of volumes that are replicated
+    // together. Choosing a standby begins a new epoch, even if it is the same node.
     let order = &state.volume(name)?.standby.as_ref()?.order;
     let unit = state.find_standby_unit(&order.unit)?;
     let standby = state.node(order.standby?)?.id;
@@ -56,13 +58,14 @@ fn check_copy(state: &State, name: &str) -> Option<CopyOutcome> {
     let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else {
         return Some(CopyOutcome::Missing);
     };
-    let is_ready = |id: NodeId| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
-    let is_advancing =
-        record.delay.is_none() && is_ready(record.order.writer) && record.order.standby.is_some_and(is_ready);
     if record.has_copy {
         return Some(CopyOutcome::Complete);
     }
-    (!is_advancing).then_some(CopyOutcome::Missing)
+    // `delay` is set when the copy has fallen too far behind.
+    let is_ready = |id: NodeId| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    let is_advancing =
+        record.delay.is_none() && is_ready(record.order.writer) && record.order.standby.is_some_and(is_ready);
+    if is_advancing { None } else { Some(CopyOutcome::Missing) }
 }
 
 /// Waits until the standbys have the restored data, or warns that they do not have it. The tasks start
@@ -73,6 +76,7 @@ pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<
         if job.core.published.state().volume(name).is_none_or(|known| known.standby.is_none()) {
             continue;
         }
+        // The copy can take long, so let the tasks start first.
         job.release().await;
         job.send_note(format!("sending the restored data of {name} to its standby"));
         let check = |state: &State| check_copy(state, name).map(Ok);
@@ -86,9 +90,11 @@ pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<
     Ok(())
 }
 
-/// Names the other nodes that have had a volume, because its snapshots do not follow it to its standby.
+/// Sends the user a note for each other node that has had the volume. Snapshots are not copied to a standby,
+/// so they stay on that node after a failover.
 pub(super) fn name_former_nodes(job: &Job, volume: &JobVolume) {
     let state = job.core.published.state();
+    // The user has already chosen another node.
     if volume.is_elsewhere {
         return;
     }

@@ -33,6 +33,7 @@ pub(crate) async fn start_job(
             Level::SEVENTH
         )));
     }
+    // `location` is the address of a new repository, for the audit log.
     let (work, location) = match request.what {
         Some(What::SetRepository(new)) => {
             let repository =

@@ -76,13 +76,15 @@ impl StateWork {
 pub(crate) async fn run_due_state_backup(core: Arc<Core>, sessions: Arc<Sessions>, due: Timestamp) {
     let job = Job::for_schedule(core, sessions, "scheduled backup of the state", &[]);
     job.run(create(&job, Some(due)).boxed()).await;
-    // Without a result, the backup would begin again at once.
+    // A cancelled job has recorded no result. Record a failure, or the backup would still be due and begin
+    // again at once.
     if let Err(reason) = job.running.check_not_cancelled() {
         record(&job, Some(due), describe_failure(&job, &reason), None).await;
     }
 }
 
-/// Stores the settings after a good backup, so that a mistake in them cannot end working backups.
+/// Makes a backup with the new settings, and stores them only if it succeeds. So a mistake in them cannot end
+/// working backups.
 async fn set_repository(
     job: &Job,
     call: &Call,
@@ -90,6 +92,7 @@ async fn set_repository(
     mut repository: ClusterRepository,
 ) -> Result<()> {
     job.lock_resources([Resource::StateBackups].into()).await;
+    // The schedule begins now. The node of the previous settings is tried first.
     repository.history = BackupHistory { handled_until: job.core.proposer.now(), ..BackupHistory::default() };
     repository.node = job.core.published.state().cluster_repository().and_then(|previous| previous.node);
     let stored = store(job, Arc::new(repository.clone()), Access::Create).await;
@@ -111,7 +114,8 @@ async fn remove_repository(job: &Job, call: &Call, request: RequestId) -> Result
 /// it.
 async fn create(job: &Job, due: Option<Timestamp>) -> Result<()> {
     job.lock_resources([Resource::StateBackups].into()).await;
-    // The repository has had its first backup. Creating it again would hide the loss of its content.
+    // `Access::Write` requires that the repository exists. It has had its first backup, so creating it again
+    // would hide the loss of its content.
     match store(job, find_repository(job)?, Access::Write).await {
         Ok((result, node)) => {
             record(job, due, result, Some(node)).await;
@@ -167,7 +171,8 @@ async fn store(
     };
     let copies = agent.run(Step::Upload(upload)).await?.copies;
     let id = copies.first().context("the agent has not named the backup")?.id.clone();
-    // A damaged repository must not lose its older backups as well.
+    // Check the repository before deleting anything, so that a damaged repository does not lose its older
+    // backups as well.
     job.running.begin_step("checking the repository");
     let checked = agent.run(Step::CheckRepository(NoArguments {})).await;
     checked.with_context(|| format!("backup {id} was stored, but the repository has failed its check"))?;
@@ -186,8 +191,8 @@ async fn encrypt_state(core: &Core, repository: Arc<ClusterRepository>) -> Resul
     let key = core.vault.read_repository_key(&view.state, &repository)?;
     let header = create_header(core, &view.state, view.index).map_err(|status| convert_status(&status))?;
     let mut state = State::clone(&view.state);
-    // The first backup precedes the change of the settings. A cluster that is restored from it needs them for
-    // its volumes.
+    // The first backup is made before the new settings are stored. Add them to the copy of the state, because
+    // a cluster that is restored from it needs them to restore its volumes.
     if state.cluster_repository() != Some(&repository) {
         apply(&mut state, &Event::ClusterRepositorySet { repository: Some(repository) });
     }
@@ -210,8 +215,9 @@ async fn delete_expired(
     let copies = agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies;
     let own: Vec<_> =
         copies.iter().filter(|copy| copy.cluster == cluster).map(repositories::convert).collect();
-    // No command deletes a backup of the state. Without a schedule, the rules also apply to backups by hand,
-    // after a day.
+    // With a schedule, `find_expired` would keep manual backups for ever, and users have no command to delete
+    // a backup of the state. So remove the schedule: the rules then also apply to manual backups that are a
+    // day old.
     let rules = BackupPolicy { schedule: None, ..policy.clone() };
     let expired = find_expired(&rules, &own, job.core.proposer.now());
     repositories::delete_backups(agent, &expired).await
@@ -244,13 +250,17 @@ async fn open_on(
     job.running.begin_step(&format!("opening {} on {name}", repository.policy.repository));
     let request = job.core.vault.unlock_section(&state, repository, Section::State, node)?;
     let request = OpenRepository { recreate_command: SET_REPOSITORY_COMMAND.to_owned(), ..request };
+    // Agents treat the state like a volume with the name `STATE_TAG`.
     let mut agent = AgentJob::open(&job.sessions, &state, node, &name, STATE_TAG, &job.running).await?;
     agent.run(access.create_step(request)).await?;
     Ok(agent)
 }
 
-/// Returns the nodes to try: first the node of the last backup, because only it may have the directory, and
-/// then nodes that are known to have restic. An untrusted node could claim a backup that it has not stored.
+/// Returns the nodes to try. They must be trusted, because another node could claim a backup that it has not
+/// stored.
+///
+/// The node of the last backup comes first, because the repository may be a directory on that node. Nodes
+/// that are known to have restic come next.
 fn choose_nodes(state: &State, sessions: &Sessions, repository: &ClusterRepository) -> Vec<NodeId> {
     let with_restic = list_nodes_with_restic(state);
     let nodes = choose_trusted_nodes(state, |node| {

@@ -52,7 +52,8 @@ use wharf_proto::v1::{
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of nodes that are asked to take a task, if the client has named none.
 const MAX_CANDIDATES: usize = 8;
-/// Parts of a task that change while it runs, like its volumes.
+/// Files of a task that change while it runs: the volumes that are deleted with it, and its log. They are
+/// copied in rounds, like named volumes.
 const MUTABLE_PARTS: [TaskPart; 2] = [TaskPart::OwnVolumes, TaskPart::Log];
 
 /// Move of one task.
@@ -84,26 +85,29 @@ impl TaskMover {
 
     async fn restart_on(&self, to: NodeId) -> Result<(), Status> {
         let state = self.core.published.state();
+        // A shared volume has the same data on every node. The local volumes have to move with the task.
         let is_local = |name: &String| state.volume(name).is_some_and(|volume| !volume.is_shared());
         let volumes: Vec<String> = self.list_volumes().into_iter().filter(is_local).collect();
         let service = state.task(self.task).and_then(|task| state.service(task.service));
         let is_replicated =
             service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
-        // `RestartTaskOn` rejects tasks of services that are not replicated. That is intended: moving their
-        // volume would stop them, and they might never start again.
+        // Without local volumes, this command is enough. It is also sent for a service that is not
+        // replicated, so that the state rejects it: moving the volume of such a task would stop it, and it
+        // might never start again.
         if volumes.is_empty() || !is_replicated {
             let command = Command::RestartTaskOn { task: self.task, node: to };
             return Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?);
         }
         match &volumes[..] {
-            // The successor follows the volume.
+            // Move the volume. That stops the task, and its successor is placed on the volume's new node.
             [name] => {
                 let core = self.core.clone();
                 let sessions = self.sessions.clone();
                 let client = self.client.clone();
                 let name = name.clone();
                 let request_id = self.request_id;
-                derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(WriteError::Rejected)?;
+                // A dry run, so that a rejection comes before the pre-copy.
+derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(WriteError::Rejected)?;
                 VolumeMover { core, sessions, name, to, request_id, client }.run(self.from).boxed().await
             }
             // A failure between two of these moves would leave the task without a node.
@@ -115,22 +119,23 @@ impl TaskMover {
         }
     }
 
-    /// Errors with the code `FailedPrecondition` mean that nothing was changed, and that a restart may be
-    /// possible.
+    /// Runs a live migration. An error with the code `FailedPrecondition` means that the task stays where it
+    /// is, and that a move with a restart may be possible.
     async fn move_with_memory(&self, to: Option<NodeId>) -> Result<(), Status> {
         let candidates = self.list_candidates(to)?;
         let volumes = self.list_volumes();
         let prepare = async {
             let on_wait = |note| self.client.send_note(note);
             let resources = volumes.iter().cloned().map(Resource::Volume).collect();
-            Ok((
-                self.core.extension::<ResourceLocks>().take(&self.client.running, resources, on_wait).await,
-                self.open_jobs(&candidates).await?,
-            ))
+            let guard =
+                self.core.extension::<ResourceLocks>().take(&self.client.running, resources, on_wait).await;
+            let (to, transfer) = self.open_jobs(&candidates).await?;
+            Ok((guard, to, transfer))
         };
         let prepared = self.run_until_cancelled(&[self.from], prepare.boxed()).await;
-        let (_guard, (to, mut transfer)) = prepared.map_err(|reason| self.describe_failure(&reason))?;
-        // A cancelled proposal could still commit, and nobody would end that move. So it is not cancelled.
+        let (_guard, to, mut transfer) = prepared.map_err(|reason| self.describe_failure(&reason))?;
+        // The proposal is outside of `run_until_cancelled`. A cancelled proposal could still commit, and
+        // nobody would end that move.
         self.core.proposer.propose(Some(self.request_id), Command::MoveTask { task: self.task, to }).await?;
         let moving = self.core.published.state().task(self.task).and_then(|task| task.moving.clone());
         let number = moving.ok_or_else(|| Status::aborted("the move was interrupted: try again"))?.number;
@@ -152,7 +157,8 @@ impl TaskMover {
             },
             Err(reason) => reason,
         };
-        // If this fails, the next leader ends the move.
+        // End the move as incomplete, so that the task continues on the old node. If this fails, the next
+        // leader does it.
         let _ = end(false).await;
         Err(self.describe_failure(&reason))
     }
@@ -162,12 +168,15 @@ impl TaskMover {
         state.task(self.task).into_iter().flat_map(|task| state.volumes_of(task)).map(String::from).collect()
     }
 
-    /// Returns the nodes to which the state allows the move, those with the fewest tasks of the service
-    /// first.
+    /// Returns the nodes to which the state allows the move: `to`, or else any other nodes. Schedulable nodes
+    /// come first, then those with the fewest tasks of the service, then those with the fewest tasks.
     fn list_candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, Status> {
         let state = self.core.published.state();
         let others = state.nodes().filter(|node| node.id != self.from);
-        let mut nodes: Vec<NodeId> = to.map_or_else(|| others.map(|node| node.id).collect(), |to| vec![to]);
+        let mut nodes: Vec<NodeId> = match to {
+            Some(to) => vec![to],
+            None => others.map(|node| node.id).collect(),
+        };
         let service = state.task(self.task).map(|task| task.service);
         nodes.sort_by_cached_key(|id| {
             let load = state.load(*id);
@@ -181,6 +190,7 @@ impl TaskMover {
         let check = |to: &NodeId| derive_events(&state, &Command::MoveTask { task: self.task, to: *to });
         let candidates: Vec<NodeId> =
             nodes.iter().copied().filter(|to| check(to).is_ok()).take(MAX_CANDIDATES).collect();
+        // If no node is allowed, report why the best node is not.
         match nodes.first().map(check) {
             None => Err(self.describe_failure(&anyhow!("the cluster has no other node"))),
             Some(Err(reason)) if candidates.is_empty() => Err(WriteError::Rejected(reason).into()),
@@ -200,7 +210,8 @@ impl TaskMover {
         for to in candidates {
             match open(*to).await {
                 Ok(target) => return Ok((*to, Transfer { source, target })),
-                Err(reason) => drop(first_refusal.get_or_insert(reason)),
+                Err(reason) if first_refusal.is_none() => first_refusal = Some(reason),
+                Err(_) => {}
             }
         }
         Err(first_refusal.context("the cluster has no other node")?.into())
@@ -208,6 +219,11 @@ impl TaskMover {
 
     /// Does all steps before `EndTaskMove`: pre-copy, freeze, last copy and restore. Returns the time of the
     /// freeze.
+    ///
+    /// `task` connects the two agents for the task itself. It copies one `TaskPart` at a time, such as a
+    /// checkpoint. Each named volume gets its own transfer. `number` is the id of the move.
+    ///
+    /// All copies end with `CopyMode::Run`, because the agent's copy code knows nothing of the task's freeze.
     async fn copy_and_restore(
         &self,
         task: &mut Transfer,
@@ -217,25 +233,21 @@ impl TaskMover {
     ) -> Result<Instant> {
         let from_name = self.find_node_name(self.from);
         let to_name = self.find_node_name(to);
-        // Prepare the new node.
+        // Prepare the new node. The requirements are the container's image, and the processor and kind of
+        // cgroups of the old node.
         task.source.run(to_step(MoveStep::SaveRequirements(NoArguments {}))).await?;
         start_part(task, TaskPart::Requirements).await?;
-        // All copies use `CopyMode::Run`, because the agent's copy code knows nothing of the task's freeze.
         task.finish(CopyMode::Run, number, None).await?;
         task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
 
+        // Pre-copy the volumes and the task's own files.
         let state = self.core.published.state();
-        // Pre-copy the volumes, the task's own files, and its memory.
+        let running = &self.client.running;
         let mut volumes = Vec::new();
         for name in volume_names {
-            let source =
-                AgentJob::open(&self.sessions, &state, self.from, &from_name, name, &self.client.running)
-                    .await?;
-            let mut volume = Transfer {
-                source,
-                target: AgentJob::open(&self.sessions, &state, to, &to_name, name, &self.client.running)
-                    .await?,
-            };
+            let source = AgentJob::open(&self.sessions, &state, self.from, &from_name, name, running).await?;
+            let target = AgentJob::open(&self.sessions, &state, to, &to_name, name, running).await?;
+            let mut volume = Transfer { source, target };
             let total = volume.source.run(Step::PrepareMove(NoArguments {})).await?.bytes;
             volume.target.run(Step::StartCopy(total)).await?;
             self.client.send_note(format!("copying volume {name} from {from_name} to {to_name}"));
@@ -246,14 +258,18 @@ impl TaskMover {
             start_part(task, part).await?;
             task.copy_in_rounds(None).await?;
         }
+
+        // Pre-copy the memory, as a first checkpoint.
         self.client.send_note(format!("copying its memory from {from_name} to {to_name}"));
         task.source.run(to_step(MoveStep::SaveFirst(NoArguments {}))).await?;
         let total = start_part(task, TaskPart::FirstCheckpoint).await?;
         task.finish(CopyMode::Run, number, Some((&self.client, total))).await?;
-        // The sync during the pause then has little to write.
+        // Keep the pause short: write the copies to the disk now, and catch up with the changes of the
+        // volumes.
         task.target.run(Step::Sync(NoArguments {})).await?;
         try_join_all(volumes.iter_mut().map(|volume| volume.copy_in_rounds(None))).await?;
 
+        // Freeze the task, copy the last changes of everything in parallel, and restore it on the new node.
         self.client.send_note("pausing it for the last changes".to_owned());
         let paused_at = Instant::now();
         task.source.run(to_step(MoveStep::Freeze(number))).await?;
@@ -271,7 +287,8 @@ impl TaskMover {
             try_join_all(volumes.iter_mut().map(|volume| volume.finish(CopyMode::Run, number, None)));
         tokio::try_join!(copy_task, copy_volumes)?;
         task.target.run(to_step(MoveStep::Restore(NoArguments {}))).await?;
-        // Last, because the copy is outdated if the old container has run at any time since the freeze.
+        // This check comes last, because the copy is outdated if the old container has run at any time since
+        // the freeze.
         task.source.run(to_step(MoveStep::CheckFrozen(NoArguments {}))).await?;
         Ok(paused_at)
     }
@@ -294,6 +311,7 @@ impl TaskMover {
         }
     }
 
+    /// Waits until the new node reports a process of the task, and tells the client how long the pause was.
     async fn wait_for_arrival(&self, to: NodeId, paused_at: Instant) -> Result<(), Status> {
         let check = |state: &State| match state.task(self.task).filter(|task| !task.is_final()) {
             Some(task) if task.status.pid.is_some() => Some(Ok(())),
@@ -332,10 +350,11 @@ fn to_step(step: MoveStep) -> Step {
     Step::TaskMove(TaskMoveStep { step: Some(step) })
 }
 
-/// Makes a part the one that both agents copy, and returns its size.
+/// Selects the part of the task that the next copy steps of both agents apply to. Returns its size.
 async fn select_part(task: &mut Transfer, part: TaskPart) -> Result<u64> {
     let select = || to_step(MoveStep::Select(part.into()));
-    Ok(tokio::try_join!(task.source.run(select()), task.target.run(select()))?.0.bytes)
+    let (source_reply, _) = tokio::try_join!(task.source.run(select()), task.target.run(select()))?;
+    Ok(source_reply.bytes)
 }
 
 /// Starts the copy of a part, and returns its size.

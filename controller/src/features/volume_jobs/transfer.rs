@@ -27,7 +27,7 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct MoveClient {
     pub(crate) sender: mpsc::UnboundedSender<Result<MoveVolumeProgress, Status>>,
-    /// Entry of the move, which shows the same to other users.
+    /// Entry in the list of running jobs, which shows the same progress to other users.
     pub(crate) running: Arc<RunningJob>,
 }
 
@@ -46,6 +46,7 @@ impl MoveClient {
     }
 
     pub(super) fn send_progress(&self, copied: u64, total: u64) {
+        // A move copies one thing at a time, so its progress needs no volume name.
         self.running.record_progress("", StepProgress { bytes: copied, total, waits_for_lock: false });
         let _ = self.sender.send(Ok(MoveVolumeProgress {
             copied: copied.min(total),
@@ -70,15 +71,17 @@ pub(super) struct Transfer {
 pub(super) type Progress<'a> = Option<(&'a MoveClient, u64)>;
 
 impl Transfer {
-    /// Copies files that are in use, until another round would not shorten the last one.
+    /// Copies files that are in use, in rounds, until another round would not shorten the downtime. Only the
+    /// first round reports its progress.
     pub(super) async fn copy_in_rounds(&mut self, mut progress: Progress<'_>) -> Result<()> {
         let mut rounds = Rounds::default();
         loop {
             let start = Instant::now();
             self.copy_round(CopyRound::default(), progress.take()).await?;
-            // The last round then has little to write to the disk.
+            // Flush after each round, so that little is left to write during the downtime.
             self.target.run(Step::Sync(NoArguments {})).await?;
-            if !rounds.record(start.elapsed()) {
+            let is_another_round_useful = rounds.record(start.elapsed());
+            if !is_another_round_useful {
                 return Ok(());
             }
         }

@@ -1,5 +1,5 @@
-//! Passes the existing data of a project's path from a client to a node. The volume has data there only once
-//! all of it has arrived.
+//! Passes the existing data of a relative mount of a Compose project, such as a database in `./data`, from a
+//! client to a volume on a node. The node makes it the volume's data only after all of it has arrived.
 
 use std::{sync::Arc, time::Duration};
 
@@ -65,6 +65,7 @@ impl Uploader {
             agent.send(Step::Updates(decode_updates(&request)?)).await?;
             agent.note_activity();
         }
+        // From here on, users cannot cancel the upload.
         running.commit()?;
         agent.run(Step::AcceptUpload(NoArguments {})).await?;
         let is_known =
@@ -78,8 +79,8 @@ impl Uploader {
     }
 }
 
-/// Fails unless a node sees the directory that a client would upload. `name` is the name of any volume of the
-/// client's stack.
+/// Fails unless a node sees the same directory as the client, which shows that both run on one machine. The
+/// agent's job needs a volume name, so `name` is that of any volume of the client's stack.
 pub(crate) async fn check_directory(
     sessions: &Sessions,
     node: &Node,
@@ -96,6 +97,7 @@ fn decode_updates(request: &UploadDirectoryRequest) -> Result<FileUpdates> {
     let updates = FileUpdates::decode(request.updates.clone())?;
     for update in &updates.updates {
         match &update.update {
+            // `same_as` would make the file a hard link.
             Some(Update::Create(file)) => {
                 ensure!(
                     FILE_TYPES.contains(&file.mode) && file.same_as.is_empty(),

@@ -164,13 +164,15 @@ pub struct DispatcherState {
     last_session: u64,
     node_tasks: NodeTasks,
     networks: NetworkIndex,
-    /// Changes for all nodes of a network, by its VNI, that are not in their outboxes yet.
+    /// Changes that concern all nodes of a network and are not in their outboxes yet, by the network's VXLAN
+    /// id.
     undistributed_changes: BTreeMap<u32, BTreeSet<NetworkItem>>,
     /// Time until which nodes that are down are expected back (see `expected_nodes.rs`).
     expected_until: Duration,
     /// Tasks that have to stop once no node sends them new connections.
     draining: DrainingTasks,
     proxies: ProxyData,
+    /// Role of each node for the floating address, an IP address that moves between the nodes with a proxy.
     floating_parts: FloatingParts,
     failure_detector: FailureDetector,
     node_updates: NodeUpdates,
@@ -216,6 +218,8 @@ impl DispatcherState {
                 failure_detector.mark_alive(node.id, now, timeout);
             }
         }
+        // Moves and holds of volumes have ended with the previous leader, so queue the commands that record
+        // that.
         let mut node_updates = NodeUpdates::default();
         node_updates.set_level(state.level());
         node_updates.end_interrupted_jobs(state);
@@ -299,7 +303,7 @@ impl DispatcherState {
     pub fn take_messages(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
         self.distribute_network_changes();
         let messages = self.take_from_session(session, state, Session::take_messages);
-        // Many changes of networks need several messages.
+        // Large changes of networks are sent in parts. If some are left, the session remains ready.
         if let Some(outbox) = self.find_outbox(session) {
             if outbox.changed_networks.is_empty() {
                 self.nodes_with_messages.remove(&session.node);
@@ -393,9 +397,11 @@ impl DispatcherState {
             ProposalKind::Nodes => self.node_updates.mark_applied(),
             ProposalKind::Reports => {
                 for (session, sequence) in self.reports.finish_batch() {
+                    // A node that was down waits for its reports to be applied before it becomes ready.
                     self.returning_nodes.mark_reported(session.node);
                     if self.is_open(session) {
                         self.update_outbox(session.node, |outbox| {
+                            // Acknowledge the highest sequence number. `None` is less than any number.
                             outbox.acknowledged_reports = outbox.acknowledged_reports.max(Some(sequence));
                         });
                     }
