@@ -47,11 +47,12 @@ pub fn next_change(state: &State, status: &RaftStatus) -> Option<GroupChange> {
     if status.role != Role::Leader || !status.voters_outgoing.is_empty() {
         return None;
     }
-    // The table is empty while the cluster is being created.
+    // The table is empty while the cluster is being created. That must not remove all members.
     state.controllers().next()?;
     let controller = |id: &u64| state.controller(ControllerId(*id));
     let members = || status.voters.iter().chain(&status.learners);
-    // All other voters count, because only this one leaves now.
+    // All other voters count for the majority, even those that have to leave later, because only one member
+    // leaves at a time.
     let may_leave = |id: &u64| keeps_majority(status, *id, |_| true);
     let find_removal = || {
         members()
@@ -93,8 +94,8 @@ pub fn matches_table(state: &State, status: &RaftStatus) -> bool {
 #[must_use]
 pub fn is_caught_up(status: &RaftStatus, id: u64) -> bool {
     status.peers.get(&id).is_some_and(|peer| {
-        // After a snapshot, raft-rs keeps a member in the state Probe until the next entry, which an idle
-        // cluster may not write.
+        // A member with the complete log counts in any state. After a snapshot, raft-rs keeps it in the state
+        // `Probe` until the next entry, which an idle cluster may never write.
         let is_complete = peer.matched >= status.last_index;
         let is_following =
             peer.state == PeerState::Replicate && peer.matched + MAX_VOTER_LAG >= status.last_index;

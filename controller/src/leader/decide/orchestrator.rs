@@ -50,6 +50,8 @@ impl Orchestrator {
     /// rejected: the next decision does not take pending commands into account.
     #[must_use]
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
+        // Record the time of the first decision. Agents could not report failures during the election before
+        // it.
         self.limits.leader_since.get_or_insert(now);
         let scope = self.queue.take_scope(state, now);
         let changes = reconcile(state, &scope, now, &self.limits);

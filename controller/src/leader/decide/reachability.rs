@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::peers::status::AGENT_RETRY_INTERVAL;
 
-/// Time for which more agents must have reached another controller. Longer than connection attempts are
-/// remembered, so that agents that reach no controller any more do not count.
+/// Time for which another controller must be reached by more agents before it gets the leadership. Connection
+/// attempts are remembered for a shorter time, so agents that have stopped trying do not count.
 const MIN_DURATION: Duration = AGENT_RETRY_INTERVAL.saturating_add(Duration::from_secs(1));
 /// Shortest time between two transfers of leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 /// Comparison of the agents that reach each controller.
 #[derive(Debug)]
 pub struct Reachability {
-    /// Time until which agents may still be connecting to the new leader.
+    /// Earliest time of a transfer. It lets agents connect to a new leader, and separates two transfers.
     not_before: Duration,
     /// Time since when more agents reach another controller.
     better_since: Option<Duration>,
@@ -50,7 +50,8 @@ impl Reachability {
             self.better_since = None;
             return None;
         };
-        if now < *self.better_since.get_or_insert(now) + MIN_DURATION {
+        let better_since = *self.better_since.get_or_insert(now);
+        if now < better_since + MIN_DURATION {
             return None;
         }
         self.not_before = now + TRANSFER_INTERVAL;

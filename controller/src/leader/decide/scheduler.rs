@@ -40,9 +40,9 @@ impl Scheduler {
     #[must_use]
     pub fn decide(&mut self, state: &State) -> Vec<Command> {
         let decisions = schedule(state);
-        // Decide again, because a placement may be rejected when it is applied, and because more tasks may be
-        // pending than fit into one batch. Otherwise empty the queue: the scheduler only uses it to know
-        // whether it is due.
+        // The scheduler uses the queue only as a flag for `is_due`. It stays due in two cases: more tasks are
+        // pending than fit into one batch, or it has placed tasks, and a placement may be rejected when it is
+        // applied.
         let must_repeat = decisions.is_incomplete || !decisions.placed.is_empty();
         self.queue =
             if must_repeat { ReconcileQueue::with_all_services() } else { ReconcileQueue::default() };

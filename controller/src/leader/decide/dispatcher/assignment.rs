@@ -47,6 +47,7 @@ struct SentTask {
     service: Option<ServiceName>,
     /// Number of the task's move.
     moving: Option<u64>,
+    /// Source addresses that may reach the ports which the task publishes on its own node.
     allowed_sources: AllowedSources,
 }
 
@@ -79,7 +80,7 @@ impl Assignment {
     }
 
     /// Returns the full assignment: the entries of `tasks` that are on the agent's node. Tasks in `draining`
-    /// have to run until no node sends them new connections.
+    /// have to stop, but keep running until no node sends them new connections.
     pub(super) fn build_full(
         &mut self,
         state: &State,
@@ -146,7 +147,8 @@ impl Assignment {
         // A task is arriving if it is being moved to this node. Tests activate the deliberate bug to prove
         // that the simulation detects it.
         let arriving = task.node != Some(self.node) && !planted_bugs::is_active(Bug::ArrivalUnmarked);
-        // An agent that does not know moves must not start the task either.
+        // An arriving task is only prepared. This also keeps an older agent, which ignores `moving`, from
+        // starting it.
         let desired = if arriving { DesiredState::Ready } else { choose_desired_state(task) };
         let is_new = self.sent.insert(id, SentTask::from_task(state, task)).is_none();
         // The agent still has the files of tasks that it knows, and a task that has to stop needs none.
@@ -159,12 +161,13 @@ impl Assignment {
         let context = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, node) };
         let mut container =
             expand::expand_container(apply_connections(state, task, &template.container), &context);
-        // The values of a job's parameters come after the expansion, so that they stay text.
+        // The parameters of a job are added after placeholders were expanded, so that their values are taken
+        // literally.
         if let Some(run) = service.find_execution(task).filter(|run| !run.values.is_empty()) {
             container.to_mut().environment.extend((*run.values).clone());
         }
-        // The agent mounts volumes that have options or a plugin. Others are plain directories, which at most
-        // have a limit.
+        // The agent needs the settings of a volume only if it has to mount it (options or a plugin), or to
+        // limit its size. Other volumes are plain directories.
         let volumes = container.volume_names().filter_map(|name| {
             let volume = state
                 .volume(name)
@@ -173,10 +176,14 @@ impl Assignment {
         });
         let csi_volumes = container.volume_names().filter_map(|name| state.volume(name));
         let csi_volumes: Vec<_> = csi_volumes.filter(|volume| volume.csi.is_some()).collect();
-        // When the machine shuts down, the task stops before the drivers of its volumes.
+        // When the machine shuts down, the agent stops the task before the services in `depends_on`. These
+        // include the CSI drivers of its volumes.
         let drivers = csi_volumes
             .iter()
             .flat_map(|volume| state.services_of_csi_driver(&volume.spec.driver, CsiRole::Node));
+        let dependencies =
+            service.spec.depends_on.keys().map(|name| format!("{}/{name}", service.name.stack));
+        let depends_on = dependencies.chain(drivers.map(|driver| driver.name.to_string())).collect();
         // The tasks whose namespaces this one shares are sent under the name `hosts`.
         let namespace_owners = task.allocation.iter().flat_map(|allocation| &allocation.namespace_owners);
         let allowed_sources = find_host_limits(state, task);
@@ -208,32 +215,21 @@ impl Assignment {
             allowed_sources: allowed_sources.map(encode_allowed_sources).unwrap_or_default(),
             resources: Some((&template.resources).into()),
             volumes: volumes.collect(),
-            depends_on: service
-                .spec
-                .depends_on
-                .keys()
-                .map(|name| format!("{}/{name}", service.name.stack))
-                .chain(drivers.map(|driver| driver.name.to_string()))
-                .collect(),
+            depends_on,
             csi_volumes: csi_volumes.iter().map(|volume| volume.name.to_string()).collect(),
-            placed_directories: (container.directory_mounts().map(|mount| &mount.volume))
-                .filter(|name| state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&self.node)))
-                .cloned()
-                .collect(),
-            standby_volumes: (container.volume_names().filter_map(|name| state.volume(name)))
-                .filter(|volume| volume.standby.is_some() || state.find_standby_writer(volume).is_some())
-                .map(|volume| volume.name.to_string())
-                .collect(),
+            placed_directories: list_placed_directories(state, &container, self.node),
+            standby_volumes: list_standby_volumes(state, &container),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
                 .allocation
                 .iter()
                 .flat_map(|allocation| allocation.devices.iter().cloned())
                 .collect(),
-            // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat
-            // this task.
+            // A draining task stops when it is released. The session sends `TasksReleased` for that, so
+            // `SentTask` need not track these fields.
             awaits_release: draining.contains(id),
             release_timeout: to_millis(draining.compute_timeout(id)),
+            // Time for which the task may then finish the requests of the proxies.
             drain: if draining.contains(id) {
                 to_millis(wharf_cluster::routing::find_drain_time(state, task))
             } else {
@@ -241,6 +237,8 @@ impl Assignment {
             },
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
+            // Requests may wait for a task of a service that scales to zero, so the agent checks its health
+            // more often.
             is_awaited: service.spec.can_sleep(),
             origin: Some(describe_origin(service, task)),
             moving: task.moving.as_ref().map(|moving| TaskMove {
@@ -252,7 +250,10 @@ impl Assignment {
                     .map(|(vni, address)| (*vni, address.to_string()))
                     .collect(),
             }),
+            // The agent uses this policy while no controller answers. It must not restart a one-off
+            // container.
             restart: (!service.is_run()).then(|| (&choose_restart_policy(service, template)).into()),
+            // The name as a Docker client has written it, if such a client has defined the service.
             image_name: match service.spec.docker_settings.as_str() {
                 "" => String::new(),
                 settings => wharf_engine::read_image_name(&container.image, settings),
@@ -261,8 +262,28 @@ impl Assignment {
     }
 }
 
-/// Returns the rules for the ports that a task publishes on its own node, if it has such ports and they are
-/// limited.
+/// Returns the volumes of a container's relative mounts (such as `./data`) that are tied to `node`. The agent
+/// reports the others only after a container has written to them.
+fn list_placed_directories(state: &State, container: &ContainerSpec, node: NodeId) -> Vec<String> {
+    let names = container.directory_mounts().map(|mount| &mount.volume);
+    names
+        .filter(|name| state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&node)))
+        .cloned()
+        .collect()
+}
+
+/// Returns a container's volumes that have a standby copy, or are about to get one. The task waits until its
+/// node may write to them.
+fn list_standby_volumes(state: &State, container: &ContainerSpec) -> Vec<String> {
+    let volumes = container.volume_names().filter_map(|name| state.volume(name));
+    volumes
+        .filter(|volume| volume.standby.is_some() || state.find_standby_writer(volume).is_some())
+        .map(|volume| volume.name.to_string())
+        .collect()
+}
+
+/// Returns the source addresses that may reach the ports which a task publishes on its own node. Returns
+/// `None` if it has no such ports, or if everybody may reach them.
 fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSources> {
     let allowed = state.service(task.service)?.find_allowed_sources(task.template_version);
     allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
@@ -271,6 +292,7 @@ fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSour
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
 /// Tasks of non-admin users need the permit `host-network`, with which they could reach that service anyway.
 fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
+    // Only non-admin users are recorded as authors.
     let is_of_admin =
         service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
     let stack = find_service_owner(&service.name, &service.spec);
@@ -279,7 +301,8 @@ fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
 
 /// Returns what the node stores with the measurements and the log of a task.
 fn describe_origin(service: &Service, task: &Task) -> TaskOrigin {
-    // A rollback returns to a template that was created earlier.
+    // `deployed` is the start of the rollout to the task's template, or else the creation of that template.
+    // The two differ after a rollback, which returns to an older template.
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.to == task.template_version);
     let created = service.templates.get(&task.template_version).map(|template| template.created);
     let deployed = if service.is_run() { None } else { rollout.map(|rollout| rollout.started).or(created) };
@@ -296,7 +319,8 @@ fn is_assigned_to(task: &Task, node: NodeId) -> bool {
     task.node == Some(node) || task.moving.as_ref().is_some_and(|moving| moving.to == node)
 }
 
-/// Returns the policy by which an agent restarts a task without controllers. A task of a job is not repeated.
+/// Returns the policy by which an agent restarts a task while no controller answers. A job that has succeeded
+/// is never restarted.
 fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartPolicy {
     let condition = match template.restart.condition {
         RestartCondition::Any if service.spec.mode.is_job() => RestartCondition::OnFailure,
@@ -305,9 +329,11 @@ fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartP
     RestartPolicy { condition, ..template.restart.clone() }
 }
 
-/// Returns the container specification of a task: as in its template, but with the networks that the task has
-/// joined and left since. If the address requested in the template is now the service's virtual IP, it is
-/// omitted, because a task cannot have it. Standalone containers have such an address themselves.
+/// Returns the container spec of a task. It differs from that of its template in two ways:
+///
+/// * It has the networks that the task has joined since its start, and lacks those that it has left.
+/// * It lacks a requested address that has become the service's virtual IP, because a task cannot have that
+///   address. A standalone container keeps it, because it owns the address itself.
 fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpec) -> Cow<'a, ContainerSpec> {
     let is_standalone = container.lifecycle.is_some();
     let is_virtual_ip = |name: &str, address: Option<Ipv4Addr>| {
@@ -316,10 +342,11 @@ fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpe
     };
     let mut container = Cow::Borrowed(container);
     if container.networks.iter().any(|(name, used)| is_virtual_ip(name, used.address)) {
-        let networks = container.to_mut().networks.iter_mut();
-        networks
-            .filter(|(name, used)| is_virtual_ip(name, used.address))
-            .for_each(|(_, used)| used.address = None);
+        for (name, used) in &mut container.to_mut().networks {
+            if is_virtual_ip(name, used.address) {
+                used.address = None;
+            }
+        }
     }
     // `aliases` is `None` for a network that the task has left.
     for (name, aliases) in &task.connections {
@@ -339,9 +366,9 @@ fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpe
     container
 }
 
-/// Returns the desired state for the agent. A task that has ended is kept for its logs and never started
-/// again, not even by an agent that has lost its own records. A task that was declared lost is stopped when
-/// its node comes back.
+/// Returns the desired state for the agent. For a task that has ended, it is at least `Shutdown`. The task is
+/// then kept for its logs, but never started again, not even by an agent that has lost its own records. This
+/// also stops a task that was ended with its lost node, when that node comes back.
 fn choose_desired_state(task: &Task) -> DesiredState {
     if task.is_final() { task.desired.max(DesiredState::Shutdown) } else { task.desired }
 }

@@ -72,11 +72,11 @@ impl Deadlines {
         self.order.range(..=(now, NodeId(u64::MAX))).map(|(_, node)| *node)
     }
 
-    /// Moves all deadlines before `until` to `until`. Called when this controller was stopped or overloaded,
-    /// because messages may have arrived that it has not read.
+    /// Moves all deadlines before `until` to `until`, and removes their early deadlines. Called when this
+    /// controller was stopped or overloaded, because messages may have arrived that it has not read.
     pub(super) fn extend_to(&mut self, until: Duration) {
-        let early: Vec<NodeId> = self.expired(until).collect();
-        for node in early {
+        let due_sooner: Vec<NodeId> = self.expired(until).collect();
+        for node in due_sooner {
             let last_message = self.nodes.get(&node).map_or(until, |deadline| deadline.last_message);
             self.set(node, last_message, until);
         }

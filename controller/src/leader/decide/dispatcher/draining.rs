@@ -1,6 +1,10 @@
 //! Connection draining: a task that has to stop keeps running until all nodes have confirmed that they send
 //! it no new connections, so that no connection is lost. (Draining a node is something else: it moves the
 //! node's tasks away.)
+//!
+//! The *senders* of a task are the nodes that may send to it. They are found from its *audiences*: all nodes
+//! of each overlay network of the task, or only its own node for a bridge network. A task is *released* when
+//! the last sender has confirmed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,16 +19,16 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Time that a task waits for each node that has to confirm. The leader informs one node after the other, so
-/// the agents' own limit of 3 seconds is too short for thousands of nodes.
+/// Time that a task waits for each sender. Agents wait at least 3 seconds by themselves. That is too short
+/// for thousands of nodes, because the leader informs one node after the other.
 const TIMEOUT_PER_SENDER: Duration = Duration::from_millis(3);
 
 /// Tasks that wait until no node sends them new connections.
 #[derive(Debug, Default)]
 pub(super) struct DrainingTasks {
     tasks: BTreeMap<TaskId, DrainingTask>,
-    /// Cached senders of the task that was added last. During a rollout, the next tasks have the same
-    /// senders.
+    /// Audiences and senders of the task that was added last, as a cache. During a rollout, the next tasks
+    /// have the same audiences.
     last_senders: Option<(Vec<Audience>, Arc<[NodeId]>)>,
 }
 

@@ -101,12 +101,15 @@ impl DuplicateAgents {
     ) -> Decision {
         let has_process_id = !process_id.is_empty();
         let Some(current) = current else {
+            // The node has no session. An agent that was refused before must not take it over while the first
+            // agent is reconnecting.
             let was_refused = self.refused.get(&node).is_some_and(|refused| refused.process_id == process_id);
             if has_process_id && was_refused && was_connected_recently {
                 return Decision::Refuse;
             }
             return self.admit(node);
         };
+        // Without both ids, the processes cannot be told apart, so assume that they are the same.
         if !has_process_id || current.process_id.is_empty() || current.process_id == process_id {
             return self.admit(node);
         }
@@ -115,6 +118,8 @@ impl DuplicateAgents {
         if waiting.process_id != process_id {
             *waiting = new_entry();
         }
+        // Refuse if the first agent has sent a message after this one arrived. Admit if it has stayed silent
+        // for too long.
         if current.last_message >= waiting.since + MESSAGE_DELAY {
             Decision::Refuse
         } else if now >= waiting.since + RESPONSE_TIMEOUT {

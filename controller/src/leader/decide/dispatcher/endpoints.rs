@@ -1,5 +1,8 @@
 //! Decides which tasks other containers can reach, and describes each of these *endpoints* for the agents:
 //! its addresses, host name and aliases. The index in `networks.rs` stores the results.
+//!
+//! A task is *wanted* while it should run and has its slot. It is *lost* if its node went down while it
+//! should run. A *VNI* is the numeric id of a network.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -36,22 +39,30 @@ pub(super) fn is_draining(state: &State, task: &Task) -> bool {
         && state.service(task.service).is_some_and(|service| !service.removing)
 }
 
-/// Returns whether a task was lost with its node, and no successor runs yet. It can be reached as soon as the
-/// node is back.
-fn is_irreplaceable(state: &State, task: &Task) -> bool {
+/// Returns whether a task was lost with its node, and no successor runs yet. Such a task is better than none,
+/// so it remains an endpoint, and can be reached as soon as its node is back.
+fn is_lost_without_successor(state: &State, task: &Task) -> bool {
     let is_running = |other: &Task| other.status.state == TaskState::Running && other.is_wanted();
     task.is_recoverable() && !state.slot_tasks(task.service, task.slot).any(|other| is_running(other))
 }
 
-/// Describes a task if it can be reached: its program runs, and it does not have to stop. Its node is not
-/// down, or is in `expected_nodes`.
-pub(super) fn describe_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -> Option<TaskRow> {
+/// Describes a task if it can be reached. That needs all of the following:
+///
+/// * Its process runs, and it has an address.
+/// * It is wanted, or is lost without a successor.
+/// * Its node is not down, or is expected back within seconds (`expected_nodes`).
+/// * The name of its service has not passed to a new service.
+pub(super) fn describe_endpoint(
+    state: &State,
+    id: TaskId,
+    expected_nodes: &BTreeSet<NodeId>,
+) -> Option<TaskRow> {
     let task = state.task(id)?;
     let has_program = matches!(task.status.state, TaskState::Starting | TaskState::Running);
     if !has_program || task.status.addresses.is_empty() {
         return None;
     }
-    if !task.is_wanted() && !is_irreplaceable(state, task) {
+    if !task.is_wanted() && !is_lost_without_successor(state, task) {
         return None;
     }
     let is_up = |node: &Node| node.status.state != NodeState::Down || expected_nodes.contains(&node.id);
@@ -89,26 +100,37 @@ pub(super) fn describe_endpoint(state: &State, id: TaskId, expected_nodes: &BTre
         node: node.id,
         slot: match task.slot {
             Slot::Replica(number) => number,
+            // The tasks of a global service have no number.
             Slot::Node(_) => 0,
         },
         addresses,
-        // A task that has not passed its health check can be reached by its own names only, so that the members
-        // of a cluster, such as etcd, find each other before they are healthy. So can a canary.
+        // With this flag, the task is reached only by its own names, and not through its service. The members
+        // of a cluster such as etcd can thus find each other before they are healthy. A canary has the flag
+        // too.
         is_starting: task.status.state == TaskState::Starting || service.is_canary(task),
         common,
         hostname_ends_with_slot: false,
     };
+    // Move a final slot number out of the host name, so that the tasks of a service share `common` in the
+    // message.
     Some(row.split_hostname())
 }
 
-/// Returns the addresses that the agent has reported for a task, sorted by VNI. An address that does not
-/// belong to the agent's node is ignored, unless CNI plugins choose the addresses of its network.
-fn list_addresses(state: &State, task: &Task, container: &ContainerSpec, node: NodeId) -> Vec<(u32, Ipv4Addr)> {
+/// Returns the addresses that the agent has reported for a task, sorted by VNI. An agent is not trusted with
+/// an address that its task cannot have. Only in a CNI network any address is accepted, because plugins
+/// choose them.
+fn list_addresses(
+    state: &State,
+    task: &Task,
+    container: &ContainerSpec,
+    node: NodeId,
+) -> Vec<(u32, Ipv4Addr)> {
     let addresses = task.network_names(container).filter_map(|name| {
         let network = state.network(name)?;
         let (vni, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
-        let is_own = state.is_address_of(task, network, *address) || network.spec.driver == NetworkDriver::Cni;
-        (is_own && network.nodes.contains_key(&node)).then_some((*vni, *address))
+        let is_valid =
+            state.is_address_of(task, network, *address) || network.spec.driver == NetworkDriver::Cni;
+        (is_valid && network.nodes.contains_key(&node)).then_some((*vni, *address))
     });
     let mut addresses: Vec<_> = addresses.collect();
     addresses.sort_unstable();
@@ -118,12 +140,19 @@ fn list_addresses(state: &State, task: &Task, container: &ContainerSpec, node: N
 
 /// Returns the names that resolve to this task only: the aliases with which it has joined a network after its
 /// start, and the short id of a standalone container.
-fn list_aliases(state: &State, task: &Task, addresses: &[(u32, Ipv4Addr)], short_id: Option<&str>) -> Vec<TaskAlias> {
+fn list_aliases(
+    state: &State,
+    task: &Task,
+    addresses: &[(u32, Ipv4Addr)],
+    short_id: Option<&str>,
+) -> Vec<TaskAlias> {
     let mut aliases = Vec::new();
     for (name, names) in &task.connections {
         let Some(network) = state.network(name) else { continue };
         if addresses.iter().any(|(vni, _)| *vni == network.vni) {
-            aliases.extend(names.iter().flatten().map(|name| TaskAlias { vni: network.vni, name: name.clone() }));
+            aliases.extend(
+                names.iter().flatten().map(|name| TaskAlias { vni: network.vni, name: name.clone() }),
+            );
         }
     }
     if let Some(short_id) = short_id {
@@ -132,7 +161,8 @@ fn list_aliases(state: &State, task: &Task, addresses: &[(u32, Ipv4Addr)], short
     aliases
 }
 
-/// Returns the share of requests for the canaries of a service, if this task is a healthy canary that gets requests.
+/// Returns the share of requests for the canaries of a service, if this task is a healthy canary that gets
+/// requests.
 fn find_canary_share(service: &Service, task: &Task) -> Option<CanaryShare> {
     let percent = service.find_canary_share(task);
     if percent == 0 || task.status.state == TaskState::Starting {

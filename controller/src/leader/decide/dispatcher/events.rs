@@ -17,7 +17,7 @@ impl DispatcherState {
     /// somebody has decided whether agents must learn of it.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn observe(&mut self, state: &State, event: &Event) {
-        // A move changes the assignments of both nodes.
+        // The move of a task changes the assignments of both nodes.
         if let Some((task, [from, to])) = self.node_tasks.apply_move(event) {
             self.mark_task_changed(from, task);
             self.mark_task_changed(to, task);
@@ -40,13 +40,16 @@ impl DispatcherState {
                 self.end_session(*node, EndReason::Removed);
                 self.set_node_count(self.node_count.saturating_sub(1));
             }
-            // If the node's agent still responds, the node becomes ready again.
+            // The node was declared down or unknown. If its agent still responds, it becomes ready again.
             Event::NodeStateChanged { node, state: to, .. } if *to != NodeState::Ready => {
                 self.observe_node_state(*node, *to);
             }
-            // The assignment contains the name, and the allowed sources of the ports on a task's own node.
+            // Tasks are sent again after these two events, because the assignment contains the service's
+            // name, and the source addresses that may reach its host ports.
             Event::ServiceRenamed { id, .. } => self.mark_tasks_changed(state, *id),
-            Event::ServiceUpdated { id, rollout, .. } if may_change_limits(state, *id, rollout.is_some()) => {
+            Event::ServiceUpdated { id, rollout, .. }
+                if may_change_allowed_sources(state, *id, rollout.is_some()) =>
+            {
                 self.mark_tasks_changed(state, *id);
             }
             Event::VolumeRemoving { name } => {
@@ -55,8 +58,9 @@ impl DispatcherState {
                     self.update_outbox(node, |outbox| outbox.volumes_to_delete = true);
                 }
             }
-            // The node's assignment may have waited for this report. It is in the outbox already, so only
-            // mark the session as having messages to send.
+            // After a restore of the cluster, `Session::take_messages` holds the assignment back until this
+            // report. The assignment is in the outbox already, so only mark the session as having messages to
+            // send.
             Event::VolumesReported { node, .. } => self.update_outbox(*node, |_| {}),
             Event::VolumeDeletionRequested { node, .. } => {
                 self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
@@ -197,13 +201,14 @@ impl DispatcherState {
         }
         self.set_node_count(state.nodes().count());
         let timeout = JOIN_TIMEOUT.max(self.node_timeout());
-        state
-            .nodes()
-            .filter(|node| node.awaits_first_session())
-            .for_each(|node| self.failure_detector.expect_first_session(node.id, timeout));
+        for node in state.nodes().filter(|node| node.awaits_first_session()) {
+            self.failure_detector.expect_first_session(node.id, timeout);
+        }
         self.update_all_outboxes(|outbox| outbox.full_assignment = true);
         // A missed event may have made a connected node `down` or `unknown`. It becomes ready again.
-        self.sessions.keys().for_each(|node| self.node_updates.mark_responding(*node));
+        for node in self.sessions.keys() {
+            self.node_updates.mark_responding(*node);
+        }
         self.update_controllers(state);
     }
 
@@ -217,12 +222,17 @@ impl DispatcherState {
     }
 }
 
-/// Returns whether an update of a service may change the allowed sources of ports on its tasks' own nodes.
-fn may_change_limits(state: &State, id: ServiceId, has_new_template: bool) -> bool {
+/// Returns whether an update of a service may change the source addresses that may reach its host ports.
+fn may_change_allowed_sources(state: &State, id: ServiceId, has_new_template: bool) -> bool {
     let templates = || state.service(id).into_iter().flat_map(|service| service.templates.values());
     let mut ports = templates().flat_map(|template| &template.spec.container.ports);
-    // An update that keeps the template may have removed rules, which the state no longer shows. After an
-    // update with a new template, the old templates still have their rules.
-    ports.any(|port| port.mode == PortMode::Host)
-        && (!has_new_template || templates().any(|template| !template.allowed_sources.is_empty()))
+    if !ports.any(|port| port.mode == PortMode::Host) {
+        return false;
+    }
+    // An update that keeps the template may have removed rules, which the state no longer shows.
+    if !has_new_template {
+        return true;
+    }
+    // The old templates still have their rules. If no template has any, nothing has changed.
+    templates().any(|template| !template.allowed_sources.is_empty())
 }

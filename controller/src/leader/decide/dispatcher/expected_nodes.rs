@@ -25,8 +25,10 @@ impl DispatcherState {
     pub(super) fn expect_lost_nodes(&mut self, state: &State, returning: &Node, now: Duration) {
         let lost_at = match returning.status.state {
             NodeState::Down => Some(returning.status.since),
-            // An earlier leader may have seen the node return. Then the state does not tell when it was lost.
+            // An earlier leader may have seen the node return. The state then does not tell when it was lost,
+            // so all nodes that are down count as lost with it.
             NodeState::Unknown if !returning.awaits_first_session() => None,
+            // The node was not lost, or is new.
             NodeState::Ready | NodeState::Unknown => return,
         };
         let was_lost_with = |node: &Node| lost_at.is_none_or(|at| were_lost_together(at, node.status.since));

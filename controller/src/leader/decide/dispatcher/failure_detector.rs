@@ -32,7 +32,8 @@ use wharf_cluster::{
     planted_bugs::{self, Bug},
 };
 
-/// Largest number of nodes that are declared down at once, or a tenth of all nodes if that is more.
+/// Largest number of nodes that are declared down at once. In a large cluster, the limit is a tenth of all
+/// nodes.
 const BATCH_SIZE: usize = 10;
 /// Shortest time between two such groups of nodes.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +90,8 @@ impl FailureDetector {
         }
     }
 
-    /// Expects the agent of a node that has joined to connect within `timeout`.
+    /// Expects the agent of a node that has joined to connect within `timeout`. Does nothing if the node has
+    /// a deadline already.
     pub(super) fn expect_first_session(&mut self, node: NodeId, timeout: Duration) {
         if self.join_deadlines.last_message(node).is_none() && self.deadlines.last_message(node).is_none() {
             self.join_deadlines.set(node, self.last_check, self.last_check + timeout);
@@ -214,6 +216,7 @@ impl FailureDetector {
                 input.node_timeout,
             );
         self.review_mass_loss(input, is_mass_loss, limit, &mut silent);
+        // Silent nodes join a mass loss that begins or continues. Otherwise they are declared down.
         if self.deadlines.earliest().is_some_and(|next| next <= input.now) {
             if is_mass_loss || self.mass_loss_guard.is_active() {
                 if !self.mass_loss_guard.is_active() {
@@ -291,6 +294,8 @@ impl FailureDetector {
         let nodes: Vec<NodeId> = self.deadlines.expired(input.now).take(limit).collect();
         for node in nodes {
             let last_message = self.deadlines.remove(node).unwrap_or(input.now);
+            // Record the node's usual deadline, so that it counts towards a mass loss if more nodes follow
+            // soon.
             self.mass_loss_guard.record_down(node, last_message + input.node_timeout);
             silent.down.push((node, input.now.saturating_sub(last_message)));
         }

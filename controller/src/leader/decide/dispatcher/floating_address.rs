@@ -32,26 +32,26 @@ pub fn has_floating_address(state: &State, node: &Node) -> bool {
 pub(super) fn assign_parts(state: &State) -> FloatingParts {
     let Some(address) = state.proxy_settings().floating_address else { return FloatingParts::new() };
     let chosen = rank_nodes(state, address, state.nodes().map(|node| &**node));
-    // The first candidate takes the address over only if a node that is no longer a candidate has it. If no
-    // node has it, it may belong to a foreign machine, from which it must not be taken.
+    // If the holder is no longer a candidate, the first candidate is told to take the address over. It is not
+    // told so if no node has the address, because a foreign machine may have it then.
     let needs_successor = state.nodes().any(|node| has_floating_address(state, node))
         && !chosen.iter().any(|node| has_floating_address(state, node));
-    let create_part = |(node, rank): (&Node, u32)| {
-        (
-            node.id,
-            FloatingAddress { address: address.to_string(), rank, takes_over: needs_successor && rank == 0 },
-        )
-    };
-    chosen.into_iter().zip(0..).map(create_part).collect()
+    let mut parts = FloatingParts::new();
+    for (node, rank) in chosen.into_iter().zip(0..) {
+        let takes_over = needs_successor && rank == 0;
+        parts.insert(node.id, FloatingAddress { address: address.to_string(), rank, takes_over });
+    }
+    parts
 }
 
-/// Returns the best healthy nodes: the holder, and then those with the most similar addresses. The leader
-/// knows no subnets, but the nodes in the subnet of `address` share a longer prefix with it than all others.
+/// Returns the best healthy nodes, sorted by the longest prefix that one of their addresses shares with
+/// `address`. The holder thus comes first, because it has the address itself. The nodes in the same subnet
+/// follow, although the leader knows no subnets.
 fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = &'a Node>) -> Vec<&'a Node> {
     let is_healthy = |node: &&Node| {
         let is_present = match node.status.state {
             NodeState::Ready => true,
-            // The controllers themselves may be cut off.
+            // An unknown holder stays a candidate, because the controllers may be the ones that are cut off.
             NodeState::Unknown => has_floating_address(state, node),
             NodeState::Down => false,
         };
@@ -60,7 +60,8 @@ fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = 
     let mut healthy: Vec<&Node> = nodes.filter(is_healthy).collect();
     healthy.sort_by_cached_key(|node| {
         let own = node.description.addresses.iter().filter_map(|own| own.parse::<Ipv4Addr>().ok());
-        (Reverse(own.map(|own| (own.to_bits() ^ address.to_bits()).leading_zeros()).max()), node.id)
+        let common_prefix_length = own.map(|own| (own.to_bits() ^ address.to_bits()).leading_zeros()).max();
+        (Reverse(common_prefix_length), node.id)
     });
     healthy.truncate(CANDIDATES);
     healthy
@@ -69,7 +70,8 @@ fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = 
 impl DispatcherState {
     pub(super) fn observe_floating_address(&mut self, state: &State, event: &Event) {
         let is_affected = match event {
-            // The label of one node can decide whether all others are trusted.
+            // These can change which nodes run a proxy. That depends on trust, and the label of one node can
+            // decide whether all others are trusted.
             Event::ProxyRecordStored { record: ProxyRecord::Settings(_) }
             | Event::NodeLabelled { .. }
             | Event::NodeRemoved { .. }

@@ -1,5 +1,8 @@
-//! Index of the addresses that moved tasks have kept. They are not in the subnet of the task's node, so all
-//! nodes of the network need a route to each, and the owner of the subnet must not give it to another task.
+//! Index of the IP addresses that tasks have kept in a live move to another node.
+//!
+//! Each node has its own subnet of a network, and such an address is still in the subnet of the old node. So
+//! all nodes of the network need a route to it, and the old node must not give it to another task. A *VNI* is
+//! the numeric id of a network.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -25,15 +28,17 @@ impl KeptAddresses {
     /// Updates the entry of a task, and returns the VNIs of the networks whose routes have changed.
     pub(super) fn update(&mut self, state: &State, id: TaskId) -> Vec<u32> {
         let task = state.task(id).filter(|task| !task.kept_addresses.is_empty() && !task.is_final());
-        let now = task
+        let current = task
             .and_then(|task| Some(MovedTask { node: task.node?, addresses: task.kept_addresses.clone() }));
         let before = self.tasks.remove(&id);
         let mut vnis = Vec::new();
-        if before != now {
-            let addresses = before.iter().chain(&now).flat_map(|task| &task.addresses);
+        if before != current {
+            let addresses = before.iter().chain(&current).flat_map(|task| &task.addresses);
             vnis.extend(addresses.map(|(vni, _)| *vni));
         }
-        self.tasks.extend(now.map(|task| (id, task)));
+        if let Some(task) = current {
+            self.tasks.insert(id, task);
+        }
         vnis
     }
 

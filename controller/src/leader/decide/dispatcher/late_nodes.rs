@@ -23,7 +23,7 @@ impl DispatcherState {
         read_connection: impl Fn(SessionKey) -> Option<TcpState>,
     ) {
         let heartbeat = self.heartbeat_interval();
-        // The intervals of agents differ by a tenth.
+        // The margin of a quarter covers the variation of the agents' intervals.
         let late_after = heartbeat + heartbeat / 4;
         let unreachable_timeout = heartbeat.saturating_mul(self.timings.missed_if_unreachable);
         // A node's deadline is `node_timeout` after its last message, so this selects the nodes that have
@@ -31,23 +31,28 @@ impl DispatcherState {
         let late_nodes =
             self.failure_detector.list_due_by((now + self.node_timeout()).saturating_sub(late_after));
         for node in late_nodes {
-            // Without a connection, nothing is known about the machine. Its agent may be restarting.
             let connection = self.sessions.get(&node).and_then(|session| read_connection(session.key));
-            let deadline =
-                connection.filter(|connection| connection.awaits_acknowledgement).map(|connection| {
-                    let deadline = (now + unreachable_timeout).saturating_sub(connection.silence);
-                    if connection.retransmissions >= MIN_RETRANSMISSIONS {
-                        deadline
-                    } else {
-                        // Too few retransmissions so far: keep the deadline in the future.
-                        deadline.max(now + heartbeat / 4)
+            match connection {
+                Some(connection) if connection.awaits_acknowledgement => {
+                    // The early deadline is `unreachable_timeout` after the last packet from the machine.
+                    let mut deadline = (now + unreachable_timeout).saturating_sub(connection.silence);
+                    if connection.retransmissions < MIN_RETRANSMISSIONS {
+                        // There is too little evidence so far, so keep the deadline in the future.
+                        deadline = deadline.max(now + heartbeat / 4);
                     }
-                });
-            self.failure_detector.set_early_deadline(node, deadline);
-            if deadline.is_none() && connection.is_some_and(|connection| connection.silence >= heartbeat / 2)
-            {
-                // Send the probe. Agents of all versions accept this message at any time.
-                self.update_outbox(node, |outbox| outbox.acknowledges_heartbeat = true);
+                    self.failure_detector.set_early_deadline(node, Some(deadline));
+                }
+                // The machine has acknowledged everything. If it has been silent for a while, send a probe.
+                Some(connection) => {
+                    self.failure_detector.set_early_deadline(node, None);
+                    if connection.silence >= heartbeat / 2 {
+                        // The probe acknowledges a heartbeat, because agents of all versions accept that
+                        // message at any time.
+                        self.update_outbox(node, |outbox| outbox.acknowledges_heartbeat = true);
+                    }
+                }
+                // Without a connection, nothing is known about the machine. Its agent may be restarting.
+                None => self.failure_detector.set_early_deadline(node, None),
             }
         }
     }

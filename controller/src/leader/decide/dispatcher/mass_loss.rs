@@ -91,9 +91,13 @@ impl MassLossGuard {
         self.unknown.contains(&node)
     }
 
-    /// Returns whether this is a mass loss: `unreachable` of `node_count` nodes are unreachable, besides
-    /// the nodes that are already in a mass loss and the nodes that were declared down within the last
-    /// `period`.
+    /// Returns whether so many nodes are lost together that this is a mass loss. It counts:
+    ///
+    /// * `unreachable`: the monitored nodes that are silent;
+    /// * the nodes that are in a mass loss already;
+    /// * the nodes that were declared down within the last `period`.
+    ///
+    /// `node_count` is the number of nodes that are not down.
     pub(super) fn is_mass_loss(
         &mut self,
         unreachable: usize,
@@ -102,7 +106,7 @@ impl MassLossGuard {
         period: Duration,
     ) -> bool {
         self.recently_down.retain(|_, deadline| *deadline + period >= now);
-        // `node_count` does not include these nodes.
+        // `node_count` does not include the nodes that are down, so they are added to both numbers.
         let recently_down = self.recently_down.len();
         let in_mass_loss = if self.is_active() { self.node_count() } else { 0 };
         is_mass_loss(unreachable + in_mass_loss + recently_down, node_count + recently_down)
@@ -157,8 +161,12 @@ impl MassLossGuard {
         }
     }
 
-    /// Decides whether the mass loss is over. `is_mass_loss` tells whether enough nodes are still
-    /// unreachable. At most `limit` nodes are returned to be declared down.
+    /// Decides whether the mass loss is over. The first matching case applies:
+    ///
+    /// 1. No node is left: it ends.
+    /// 2. The hold time is over: up to `limit` nodes are returned to be declared down.
+    /// 3. Enough nodes are still unreachable (`is_mass_loss`): it continues.
+    /// 4. Otherwise it ends, and its nodes are released.
     pub(super) fn review(&mut self, is_mass_loss: bool, now: Duration, limit: usize) -> Outcome {
         let Some(mass_loss) = &mut self.mass_loss else { return Outcome::Unchanged };
         if mass_loss.nodes.is_empty() {

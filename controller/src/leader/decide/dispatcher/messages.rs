@@ -114,10 +114,9 @@ impl DispatcherState {
         let no_description = || SessionRefusal::Invalid("hello: has no description of the node".to_owned());
         let description: NodeDescription = hello.description.ok_or_else(no_description)?.try_into()?;
         let Some(known) = state.node(node) else { return Err(SessionRefusal::Removed(node)) };
-        // A process has the same random id in all its sessions, so the id tells a reconnecting agent from a
-        // second one.
         let current = self.sessions.get(&node);
-        // The only node of a cluster needs no address.
+        // Other nodes cannot reach a machine that has lost its address. The only node of a cluster needs
+        // none.
         if description.address_lost && state.nodes().nth(1).is_some() {
             let refusal = SessionRefusal::AddressLost(description.address.clone());
             // The description is stored to explain the refusal to users. But a cloned machine lacks the
@@ -127,24 +126,23 @@ impl DispatcherState {
             }
             return Err(refusal);
         }
+        // A process has the same random id in all its sessions, so the id tells a reconnecting agent from a
+        // second one.
         let current = current.map(|session| CurrentSession {
             process_id: &session.process,
             last_message: session.last_message,
         });
-        match self.duplicate_agents.decide(
-            node,
-            &hello.process,
-            current,
-            self.failure_detector.is_monitored(node),
-            now,
-        ) {
+        let was_connected_recently = self.failure_detector.is_monitored(node);
+        match self.duplicate_agents.decide(node, &hello.process, current, was_connected_recently, now) {
             Decision::Admit => {}
             Decision::Wait => {
-                // Makes the other agent send a heartbeat at once if it is running.
+                // An agent answers new heartbeat settings with a heartbeat, which shows at once whether the
+                // other agent runs.
                 self.update_outbox(node, |outbox| outbox.heartbeat_settings = true);
                 // One of the two agents is running, so the node is alive.
                 let timeout = self.node_timeout();
-                if self.failure_detector.mark_alive(node, now, timeout) {
+                let was_unknown = self.failure_detector.mark_alive(node, now, timeout);
+                if was_unknown {
                     self.node_updates.mark_responding(node);
                 }
                 return Err(SessionRefusal::Undecided);
@@ -174,8 +172,8 @@ impl DispatcherState {
         Ok(key)
     }
 
-    /// Records that a session's agent is alive: it has sent a message, or this controller is not ready to
-    /// read it. Does nothing if the session has ended.
+    /// Records that a session's agent is alive. It is called for each message, and while this controller is
+    /// too busy to read the agent's messages. Does nothing if the session has ended.
     pub fn mark_alive(&mut self, session: SessionKey, now: Duration) {
         let current = self.sessions.get_mut(&session.node).filter(|current| current.key == session);
         let Some(current) = current else { return };
@@ -183,7 +181,8 @@ impl DispatcherState {
         let interval = current.heartbeat_interval;
         // An agent that does not know a new, shorter interval yet may be silent for longer.
         let timeout = self.node_timeout().max(interval.saturating_mul(self.timings.missed_heartbeats));
-        if self.failure_detector.mark_alive(session.node, now, timeout) {
+        let was_unknown = self.failure_detector.mark_alive(session.node, now, timeout);
+        if was_unknown {
             self.node_updates.mark_responding(session.node);
         }
     }
@@ -225,7 +224,7 @@ impl DispatcherState {
             Message::UsedDirectories(message) => {
                 self.node_updates.set_used_directories(session.node, message);
             }
-            // The agent has applied network updates. The confirmation is sent under this name.
+            // The agent confirms that it has applied the network updates up to this sequence number.
             Message::NetworkNewsFollowed(message) => {
                 self.confirm_network_updates(session.node, message.sequence);
             }

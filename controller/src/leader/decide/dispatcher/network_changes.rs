@@ -1,5 +1,8 @@
 //! Changes of networks that sessions have yet to send. All nodes of a network share one list of its changes,
 //! so that a thousand changes in a network of a thousand nodes do not cost a million entries.
+//!
+//! A change only names a `NetworkItem`, such as a task or a service. `network_updates.rs` later sends the
+//! current state of that item. A *VNI* is the numeric id of a network.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -27,9 +30,10 @@ pub(super) enum Audience {
 /// Changes that one session has to send.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct NetworkChanges {
+    /// Changes that concern only this session's node.
     own: BTreeSet<NetworkItem>,
-    /// Changes for all nodes of a network, except changes of tasks. A task must not arrive before the node on
-    /// which it runs.
+    /// Changes for all nodes of a network, except changes of tasks. They are never postponed, because an
+    /// agent must learn of a node before it learns of the tasks on it.
     shared: Vec<Arc<[NetworkItem]>>,
     /// Changes of tasks for all nodes of a network, the oldest first.
     shared_tasks: VecDeque<Arc<[NetworkItem]>>,
@@ -40,8 +44,8 @@ impl NetworkChanges {
         self.own.is_empty() && self.shared.is_empty() && self.shared_tasks.is_empty()
     }
 
-    /// Takes the items of the next message. These are all of them if `needs_all` is true, or if the node
-    /// itself is concerned.
+    /// Takes the items of the next message. Shared changes of tasks beyond `TASKS_PER_MESSAGE` stay for later
+    /// messages, unless `needs_all` is true or there are changes for this node only.
     pub(super) fn take_next(&mut self, needs_all: bool) -> BTreeSet<NetworkItem> {
         let limit = if needs_all || !self.own.is_empty() { usize::MAX } else { TASKS_PER_MESSAGE };
         let mut items = Vec::new();
@@ -50,15 +54,17 @@ impl NetworkChanges {
         {
             items.extend_from_slice(&part);
         }
-        take(&mut self.shared).iter().for_each(|part| items.extend_from_slice(part));
+        for part in take(&mut self.shared) {
+            items.extend_from_slice(&part);
+        }
         items.extend(take(&mut self.own));
         items.into_iter().collect()
     }
 }
 
 impl DispatcherState {
-    /// Changes the index of networks, records what the notified nodes have to be sent, and returns the
-    /// result.
+    /// Calls `change` with the index of networks and a function `notify`, and returns its result. `notify`
+    /// queues an item for an audience. Items for a whole network wait until `distribute_network_changes`.
     pub(super) fn change_networks<T>(
         &mut self,
         change: impl FnOnce(&mut NetworkIndex, &mut dyn FnMut(Audience, NetworkItem)) -> T,
@@ -85,7 +91,9 @@ impl DispatcherState {
             for node in self.networks.members(vni).into_iter().flat_map(|members| &members.nodes) {
                 if let Some(session) = self.sessions.get_mut(node) {
                     let changes = &mut session.outbox.changed_networks;
-                    changes.shared.extend(others.clone());
+                    if let Some(others) = &others {
+                        changes.shared.push(others.clone());
+                    }
                     changes.shared_tasks.extend(parts.iter().cloned());
                     self.nodes_with_messages.insert(*node);
                 }

@@ -3,7 +3,7 @@
 //!
 //! The caller names the items that have changed: networks, peers (other nodes), services and tasks. An update
 //! has the current state of each item, or lists it as gone. It contains only what this node may know: the
-//! networks of which it has a subnet. The agent confirms each update by its sequence number, which releases
+//! networks in which it has a subnet. The agent confirms each update by its sequence number, which releases
 //! the stopping tasks that the update has withdrawn (see `draining.rs`).
 
 use std::{
@@ -35,7 +35,7 @@ use wharf_proto::v1::{
 pub(super) struct AcceptedFormats {
     /// Without this, the agent gets the whole network when one of its nodes changes.
     pub(super) peer_changes: bool,
-    /// Without this, the agent gets a message of its own for each task and peer in an update.
+    /// Without this, each task and peer in an update is a Protobuf message of its own, which is much larger.
     pub(super) packed_lists: bool,
 }
 
@@ -91,35 +91,35 @@ impl NetworkUpdates {
     }
 
     /// Returns an update with everything that concerns the node.
-    pub(super) fn build_full(&mut self, source: NetworkContext<'_>) -> NetworkNews {
+    pub(super) fn build_full(&mut self, context: NetworkContext<'_>) -> NetworkNews {
         self.known_networks.clear();
-        let all = source.networks.items_of(self.node);
-        let (mut update, mut tasks) = self.build_update(source, all);
+        let all = context.networks.items_of(self.node);
+        let (mut update, mut tasks) = self.build_update(context, all);
         // A full update replaces everything, so removals need not be listed.
         update.gone_networks = Vec::new();
         update.gone_services = Vec::new();
         tasks.gone = Vec::new();
         update.full = true;
         self.add_tasks(&mut update, &tasks);
-        self.await_confirmation(source.draining.waiting_for(self.node).collect());
+        self.await_confirmation(context.draining.waiting_for(self.node).collect());
         update
     }
 
     /// Returns an update with the current state of the `changed` items, or `None` if there are none.
     pub(super) fn build_difference(
         &mut self,
-        source: NetworkContext<'_>,
+        context: NetworkContext<'_>,
         changed: BTreeSet<NetworkItem>,
     ) -> Option<NetworkNews> {
         if changed.is_empty() {
             return None;
         }
         let draining = changed.iter().filter_map(|item| match item {
-            NetworkItem::Task(task) if source.draining.contains(*task) => Some(*task),
+            NetworkItem::Task(task) if context.draining.contains(*task) => Some(*task),
             _ => None,
         });
         let draining = draining.collect();
-        let (mut update, tasks) = self.build_update(source, changed);
+        let (mut update, tasks) = self.build_update(context, changed);
         self.add_tasks(&mut update, &tasks);
         self.await_confirmation(draining);
         Some(update)
@@ -153,26 +153,28 @@ impl NetworkUpdates {
         tasks
     }
 
-    /// Builds an update from items, and returns its tasks apart from it. Networks come first, because they
-    /// determine which services and tasks are relevant.
+    /// Builds an update from items. Its tasks are returned separately, because `add_tasks` chooses their
+    /// format. The items sort networks first, so `known_networks` is up to date before it decides which
+    /// services and tasks are relevant.
     fn build_update<'a>(
         &mut self,
-        source: NetworkContext<'a>,
+        context: NetworkContext<'a>,
         mut items: BTreeSet<NetworkItem>,
     ) -> (NetworkNews, TaskChanges<'a>) {
+        // Replace each `Contents` item by its network, services and tasks. These items sort first.
         while let Some(NetworkItem::Contents(vni)) = items.first().copied() {
             items.pop_first();
-            items.extend(source.networks.items_in(vni));
+            items.extend(context.networks.items_in(vni));
         }
         self.sequence += 1;
-        let peer_changes = self.take_peer_changes(source, &mut items);
+        let peer_changes = self.take_peer_changes(context, &mut items);
         let mut update = NetworkNews { sequence: self.sequence, peer_changes, ..NetworkNews::default() };
         let mut tasks = TaskChanges::default();
         for item in items {
             match item {
                 // They were handled above.
                 NetworkItem::Contents(_) | NetworkItem::Peer(..) => {}
-                NetworkItem::Network(vni) => match self.build_network(source, vni) {
+                NetworkItem::Network(vni) => match self.build_network(context, vni) {
                     Some(network) => {
                         self.known_networks.insert(vni, network.encrypted);
                         update.networks.push(network);
@@ -182,18 +184,20 @@ impl NetworkUpdates {
                         update.gone_networks.push(vni);
                     }
                 },
-                NetworkItem::Service(id) => match self.build_service(source, id) {
+                NetworkItem::Service(id) => match self.build_service(context, id) {
                     Some(service) => update.services.push(service),
                     None => update.gone_services.push(id.to_string()),
                 },
-                NetworkItem::Task(id) => match self.build_task(source, id) {
+                NetworkItem::Task(id) => match self.build_task(context, id) {
                     Some(task) => tasks.reachable.push(task),
                     None => tasks.gone.push(id),
                 },
                 NetworkItem::RelayPartners => {
-                    let partners = source.networks.peers.relays.list_partners(self.node);
+                    // The partners are this node's relays, or the nodes for which it relays. These tunnels
+                    // always use WireGuard, so the keys are included.
+                    let partners = context.networks.peers.relays.list_partners(self.node);
                     let nodes = partners
-                        .filter_map(|(id, way)| Some(describe_peer(source.state.node(id)?, way, true)));
+                        .filter_map(|(id, way)| Some(describe_peer(context.state.node(id)?, way, true)));
                     update.relay_partners = Some(RelayPartners { nodes: nodes.collect() });
                 }
             }
@@ -201,11 +205,11 @@ impl NetworkUpdates {
         (update, tasks)
     }
 
-    /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to
-    /// `items`.
+    /// Returns the changes of the peers among `items`, by network. If the agent needs a whole network
+    /// instead, that network is added to `items`.
     fn take_peer_changes(
         &self,
-        source: NetworkContext<'_>,
+        context: NetworkContext<'_>,
         items: &mut BTreeSet<NetworkItem>,
     ) -> Vec<PeerChanges> {
         let mut by_network: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
@@ -214,10 +218,11 @@ impl NetworkUpdates {
                 by_network.entry(*vni).or_default().push(*node);
             }
         }
+        // A network that is sent as a whole includes its peers.
         by_network.retain(|vni, _| !items.contains(&NetworkItem::Network(*vni)));
         let mut all = Vec::new();
         for (vni, nodes) in by_network {
-            match self.build_peer_changes(source, vni, &nodes) {
+            match self.build_peer_changes(context, vni, &nodes) {
                 Some(changes) => all.push(changes),
                 None => _ = items.insert(NetworkItem::Network(vni)),
             }
@@ -228,24 +233,24 @@ impl NetworkUpdates {
     /// Returns the current state of some peers, or `None` if the agent needs the whole network.
     fn build_peer_changes(
         &self,
-        source: NetworkContext<'_>,
+        context: NetworkContext<'_>,
         vni: u32,
         nodes: &[NodeId],
     ) -> Option<PeerChanges> {
         let network =
-            source.find_network(vni).filter(|network| network.spec.driver == NetworkDriver::Overlay)?;
-        // The ways to all peers depend on this node, and their keys on the encryption.
-        let is_enough = self.formats.peer_changes
-            && !nodes.contains(&self.node)
-            && self.known_networks.get(&vni) == Some(&source.is_encrypted(network));
-        if !is_enough {
+            context.find_network(vni).filter(|network| network.spec.driver == NetworkDriver::Overlay)?;
+        // A change of this node can change the paths to all peers. A change of the encryption changes which
+        // keys are needed.
+        let is_encryption_unchanged =
+            || self.known_networks.get(&vni) == Some(&context.is_encrypted(network));
+        if !self.formats.peer_changes || nodes.contains(&self.node) || !is_encryption_unchanged() {
             return None;
         }
         let members = nodes.iter().filter_map(|node| network.nodes.get_key_value(node));
         let gone = nodes.iter().filter(|node| !network.nodes.contains_key(*node));
         Some(PeerChanges {
             vni,
-            peers: self.build_peers(source, network, members)?,
+            peers: self.build_peers(context, network, members)?,
             gone_nodes: gone.map(ToString::to_string).collect(),
         })
     }
@@ -253,39 +258,41 @@ impl NetworkUpdates {
     /// Describes other nodes of a network, which are given with their subnets.
     fn build_peers<'a>(
         &self,
-        source: NetworkContext<'_>,
+        context: NetworkContext<'_>,
         network: &Network,
         nodes: impl Iterator<Item = (&'a NodeId, &'a Subnet)>,
     ) -> Option<Vec<NetworkPeer>> {
-        let own = source.state.node(self.node)?;
-        let members = source.networks.members(network.vni)?;
-        let encrypted = source.is_encrypted(network);
+        let own = context.state.node(self.node)?;
+        let members = context.networks.members(network.vni)?;
+        let encrypted = context.is_encrypted(network);
         let is_ingress = *network.name == *INGRESS_NETWORK;
+        // Collect the addresses that are outside of the subnet of their node: the fixed addresses of
+        // standalone containers, and the addresses that moved tasks have kept.
         let mut routed_addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        let kept_addresses = source.networks.kept_addresses.in_network(network.vni);
+        let kept_addresses = context.networks.kept_addresses.in_network(network.vni);
         for (node, address) in members.routed_addresses.values().copied().chain(kept_addresses) {
             routed_addresses.entry(node).or_default().push(address.to_string());
         }
         let peers = nodes.filter(|(id, _)| **id != self.node).filter_map(|(id, subnet)| {
-            let peer = source.state.node(*id)?;
+            let peer = context.state.node(*id)?;
             Some(NetworkPeer {
                 subnet: subnet.to_string(),
                 // Only the packet filter rules for published ports need these.
                 addresses: if is_ingress { peer.description.addresses.clone() } else { Vec::new() },
                 // Addresses of the peer's containers outside `subnet`, to which this node needs routes.
                 fixed_addresses: routed_addresses.get(id).cloned().unwrap_or_default(),
-                ..describe_peer(peer, source.networks.peers.relays.choose_path(own, peer), encrypted)
+                ..describe_peer(peer, context.networks.peers.relays.choose_path(own, peer), encrypted)
             })
         });
         Some(peers.collect())
     }
 
     /// Returns a network as the node sees it, or `None` if the node is not in it any more.
-    fn build_network(&self, source: NetworkContext<'_>, vni: u32) -> Option<NodeNetwork> {
-        let network = source.find_network(vni)?;
+    fn build_network(&self, context: NetworkContext<'_>, vni: u32) -> Option<NodeNetwork> {
+        let network = context.find_network(vni)?;
         let own_subnet = network.nodes.get(&self.node)?;
         let peers = match network.spec.driver {
-            NetworkDriver::Overlay => self.build_peers(source, network, network.nodes.iter())?,
+            NetworkDriver::Overlay => self.build_peers(context, network, network.nodes.iter())?,
             NetworkDriver::Bridge | NetworkDriver::Cni => Vec::new(),
         };
         Some(NodeNetwork {
@@ -296,7 +303,7 @@ impl NetworkUpdates {
             own: own_subnet.to_string(),
             internal: network.spec.internal,
             ipv6: network.spec.ipv6,
-            encrypted: source.is_encrypted(network),
+            encrypted: context.is_encrypted(network),
             peers,
             mtu: network.spec.mtu.map_or(0, u32::from),
             conf_list: network.conf_list().unwrap_or_default().to_owned(),
@@ -305,8 +312,8 @@ impl NetworkUpdates {
 
     /// Returns the names, addresses and ports of a service in the networks that the agent knows, or `None` if
     /// there are none any more.
-    fn build_service(&self, source: NetworkContext<'_>, id: ServiceId) -> Option<ServiceEndpoint> {
-        let state = source.state;
+    fn build_service(&self, context: NetworkContext<'_>, id: ServiceId) -> Option<ServiceEndpoint> {
+        let state = context.state;
         // A service that is being removed stays reachable until its tasks have to stop, because services that
         // depend on it stop first.
         let service = state.service(id).filter(|service| {
@@ -314,9 +321,9 @@ impl NetworkUpdates {
             !service.removing || (is_resolvable(state, service) && has_wanted_tasks())
         })?;
         let container = &service.spec.template.container;
-        let networks = source.networks.networks_of(id).filter(|vni| self.known_networks.contains_key(vni));
+        let networks = context.networks.networks_of(id).filter(|vni| self.known_networks.contains_key(vni));
         let networks = networks.filter_map(|vni| {
-            let network = state.network(&source.networks.members(vni)?.name)?;
+            let network = state.network(&context.networks.members(vni)?.name)?;
             let address = network.services.get(&id)?.to_string();
             if !state.is_in_network(service, &network.name) {
                 return None;
@@ -328,8 +335,8 @@ impl NetworkUpdates {
         if networks.is_empty() {
             return None;
         }
-        // Other services may already use the ports of a service that is being removed, or of a container that
-        // does not run.
+        // Publish only the ports that the service still owns. Another service may have taken the port of a
+        // service that is being removed, or of a container that does not run.
         let is_publishing = |port: &&model::Port| {
             let is_owner = |number| state.publishing_service(number, port.protocol) == Some(id);
             port.mode == PortMode::Ingress && !service.removing && port.published.is_some_and(is_owner)
@@ -341,6 +348,8 @@ impl NetworkUpdates {
         });
         let ports = ports.collect();
         let allowed_sources = &service.spec.allowed_sources;
+        // Ports that only some source addresses may reach are sent in a field of their own, so that an agent
+        // which cannot enforce the limit does not publish them.
         let (ports, limited_ports) =
             if allowed_sources.is_empty() { (ports, Vec::new()) } else { (Vec::new(), ports) };
         Some(ServiceEndpoint {
@@ -353,17 +362,21 @@ impl NetworkUpdates {
             limited_ports,
             allowed_sources: encode_allowed_sources(allowed_sources),
             local: service.spec.local_traffic,
+            // A preview is the stack of a Git branch. Other stacks find its services only by their full
+            // names.
             is_preview: state.find_source_of_preview(&service.name.stack).is_some(),
         })
     }
 
     /// Returns a task with the addresses at which the node can reach it, or `None` if there are none any
     /// more.
-    fn build_task<'a>(&self, source: NetworkContext<'a>, id: TaskId) -> Option<Cow<'a, TaskRow>> {
-        let task = source.networks.endpoint(id)?;
+    fn build_task<'a>(&self, context: NetworkContext<'a>, id: TaskId) -> Option<Cow<'a, TaskRow>> {
+        let task = context.networks.endpoint(id)?;
+        // Keep the addresses in the networks that the agent knows. A bridge network reaches only the tasks of
+        // its own node.
         task.restrict(|vni| {
             self.known_networks.contains_key(&vni)
-                && (task.node == self.node || !source.networks.is_bridge(vni))
+                && (task.node == self.node || !context.networks.is_bridge(vni))
         })
     }
 }

@@ -4,6 +4,9 @@
 //! item that has changed and the *audience* that must learn of it: one node, or all nodes of a network.
 //! `network_changes.rs` queues these items, and `network_updates.rs` builds the messages.
 //!
+//! A *VNI* is the numeric id of a network. A task that is reachable and has to stop begins *draining*: it
+//! keeps running until all nodes have withdrawn it (`draining.rs`).
+//!
 //! The state that comes with an event may already include later events. So the index follows the events one
 //! by one, and compares each task with its own last description, not with an earlier state.
 
@@ -30,7 +33,8 @@ use wharf_cluster::{
 
 use wharf_proto::network_packing::TaskRow;
 
-/// Item of the networks that nodes are informed about, in the order in which they are informed.
+/// Item of the networks that nodes are informed about. The order of the variants is the order in which they
+/// are informed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NetworkItem {
     /// Network with this VNI, its numeric identifier, and all services and tasks in it.
@@ -40,7 +44,8 @@ pub(super) enum NetworkItem {
     Peer(u32, NodeId),
     Service(ServiceId),
     Task(TaskId),
-    /// The node's relays, or the nodes whose relay it is.
+    /// The relays that forward this node's packets to nodes that it cannot reach, or the nodes for which it
+    /// is a relay.
     RelayPartners,
 }
 
@@ -133,8 +138,11 @@ impl NetworkIndex {
     /// Returns all items that a node is informed about.
     pub(super) fn items_of(&self, node: NodeId) -> BTreeSet<NetworkItem> {
         let networks = self.by_vni.iter().filter(|(_, members)| members.nodes.contains(&node));
-        let partners = self.peers.relays.list_partners(node).next().map(|_| NetworkItem::RelayPartners);
-        networks.map(|(vni, _)| NetworkItem::Contents(*vni)).chain(partners).collect()
+        let mut items: BTreeSet<NetworkItem> = networks.map(|(vni, _)| NetworkItem::Contents(*vni)).collect();
+        if self.peers.relays.list_partners(node).next().is_some() {
+            items.insert(NetworkItem::RelayPartners);
+        }
+        items
     }
 
     /// Returns a network, and the services and tasks in it.
@@ -146,7 +154,7 @@ impl NetworkIndex {
             .chain(tasks.map(|(_, task)| NetworkItem::Task(*task)))
     }
 
-    /// Returns the networks from which a task gets connections.
+    /// Returns the nodes that may send connections to a task, as one audience for each of its networks.
     pub(super) fn audiences_of(&self, task: &Task) -> Vec<Audience> {
         task.status.addresses.iter().filter_map(|(vni, _)| self.find_audience(*vni, task.node)).collect()
     }
@@ -182,7 +190,8 @@ impl NetworkIndex {
                     self.update_task(state, task.id, notify);
                 }
             }
-            // The name no longer resolves to a service that is being removed.
+            // The new service takes the name from a service that is being removed, so the tasks of that
+            // service are withdrawn.
             Event::ServiceCreated { name, .. } => {
                 for removing in state.removing_services_named(name) {
                     self.notify_service(removing.id, notify);
@@ -203,7 +212,8 @@ impl NetworkIndex {
             }
             Event::TaskReported { report } => {
                 self.notify_published_ports(state, report.task, notify);
-                // A lost task can be reached until its successor runs.
+                // A task that was lost with its node stays reachable until its successor runs, which this
+                // report may show.
                 let slot = state.task(report.task).map(|task| state.slot_tasks(task.service, task.slot));
                 for lost in slot.into_iter().flatten().filter(|task| task.lost) {
                     self.update_task(state, lost.id, notify);
@@ -226,11 +236,12 @@ impl NetworkIndex {
                 }
                 return self.update_task(state, *id, notify);
             }
-            // A service that is being removed keeps its name until its last task has to stop.
             Event::TaskDesired { id, .. }
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. }
             | Event::TaskRemoved { id } => {
+                // A service that is being removed keeps its name until its last task has to stop, which may
+                // be now.
                 let service = state.task(*id).and_then(|task| state.service(task.service));
                 if let Some(service) = service.filter(|service| service.removing) {
                     self.notify_service(service.id, notify);
@@ -304,31 +315,35 @@ impl NetworkIndex {
             Event::NetworkRemoved { name } => {
                 let vni = self.vnis.remove(name)?;
                 let members = self.by_vni.remove(&vni)?;
-                members
-                    .nodes
-                    .iter()
-                    .for_each(|node| notify(Audience::Node(*node), NetworkItem::Network(vni)));
+                // The network has no members any more, so notify each former member by itself.
+                for node in members.nodes {
+                    notify(Audience::Node(node), NetworkItem::Network(vni));
+                }
             }
             _ => return None,
         }
         Some(())
     }
 
-    /// Notifies the nodes that have tunnels to a node, if they depend on what has changed.
+    /// Reads a node's addresses and keys again. Notifies the nodes that have tunnels to it, if they depend on
+    /// what has changed.
     fn update_peer(&mut self, state: &State, node: NodeId, notify: &mut impl FnMut(Audience, NetworkItem)) {
         let changes = self.peers.update(state, node);
         for peer in changes.changed {
-            let networks =
-                self.by_vni.iter().filter(|(_, members)| !members.is_bridge && members.nodes.contains(&peer));
-            networks.for_each(|(vni, _)| notify(Audience::Network(*vni), NetworkItem::Peer(*vni, peer)));
+            for (vni, members) in &self.by_vni {
+                if !members.is_bridge && members.nodes.contains(&peer) {
+                    notify(Audience::Network(*vni), NetworkItem::Peer(*vni, peer));
+                }
+            }
         }
         for other in changes.with_new_partners {
             notify(Audience::Node(other), NetworkItem::RelayPartners);
         }
     }
 
-    /// Updates the index entries of the tasks that were canaries so far. Tasks that have to stop wait for
-    /// their own event, which begins their draining.
+    /// Updates the index entries of the tasks that may have been canaries so far. Canaries have `is_starting`
+    /// in their entries. Tasks that have to stop are skipped, because their own event must begin their
+    /// draining.
     fn update_canaries(
         &mut self,
         state: &State,
@@ -365,14 +380,14 @@ impl NetworkIndex {
         notify: &mut impl FnMut(Audience, NetworkItem),
     ) {
         let Some(members) = self.by_vni.get_mut(&vni).filter(|members| !members.is_bridge) else { return };
-        let now =
+        let current =
             state.network(&members.name).and_then(|network| state.find_routed_address(service, network));
-        let before = match now {
+        let before = match current {
             Some(address) => members.routed_addresses.insert(service, address),
             None => members.routed_addresses.remove(&service),
         };
-        if before != now {
-            for (node, _) in before.into_iter().chain(now) {
+        if before != current {
+            for (node, _) in before.into_iter().chain(current) {
                 notify(Audience::Network(vni), NetworkItem::Peer(vni, node));
             }
         }
@@ -405,7 +420,9 @@ impl NetworkIndex {
 
     /// Notifies all nodes in the networks of a service.
     fn notify_service(&self, id: ServiceId, notify: &mut impl FnMut(Audience, NetworkItem)) {
-        self.networks_of(id).for_each(|vni| notify(Audience::Network(vni), NetworkItem::Service(id)));
+        for vni in self.networks_of(id) {
+            notify(Audience::Network(vni), NetworkItem::Service(id));
+        }
     }
 
     /// Notifies nodes of the ports that a standalone container publishes on every node. It publishes them
@@ -424,7 +441,9 @@ impl NetworkIndex {
             publishing.insert(service.id);
             publishing.extend(state.publishing_service(port, protocol));
         }
-        publishing.into_iter().for_each(|id| self.notify_service(id, notify));
+        for id in publishing {
+            self.notify_service(id, notify);
+        }
     }
 
     /// Updates the index entry of a task and notifies the nodes if the entry has changed. Returns the task
@@ -438,15 +457,19 @@ impl NetworkIndex {
         if self.by_vni.is_empty() && self.endpoints.is_empty() {
             return None;
         }
+        // The routes to the addresses that a moved task has kept are part of the network's description.
         for vni in self.kept_addresses.update(state, id) {
             notify(Audience::Network(vni), NetworkItem::Network(vni));
         }
         let current = describe_endpoint(state, id, &self.expected_nodes);
         let previous = self.endpoints.remove(&id);
         if previous == current {
-            self.endpoints.extend(current.map(|row| (id, row)));
+            if let Some(row) = current {
+                self.endpoints.insert(id, row);
+            }
             return None;
         }
+        // Notify the networks in which the task was reachable or is reachable now.
         let mut vnis = BTreeSet::new();
         for vni in previous.iter().flat_map(TaskRow::list_vnis) {
             self.tasks.remove(&(vni, id));
@@ -464,8 +487,10 @@ impl NetworkIndex {
             self.endpoints.insert(id, row);
             return None;
         }
+        // The task was reachable, and no longer is. If it still runs, it begins draining.
+        let node = previous?.node;
         let must_stop = state.task(id).is_some_and(|task| is_draining(state, task));
-        must_stop.then_some((id, previous?.node))
+        must_stop.then_some((id, node))
     }
 }
 
@@ -494,8 +519,10 @@ impl DispatcherState {
     /// Notifies the nodes whose networks an event concerns.
     pub(super) fn observe_networks(&mut self, state: &State, event: &Event) {
         match event {
-            // Afterwards, the nodes of the network are unknown.
+            // Distribute the queued changes first, because the index is about to forget the nodes of the
+            // network.
             Event::NetworkRemoved { .. } => self.distribute_network_changes(),
+            // These events change which nodes may send to a task.
             Event::NodeSubnetAssigned { .. } | Event::NodeStateChanged { .. } | Event::NodeRemoved { .. } => {
                 self.draining.forget_senders();
             }
@@ -507,8 +534,8 @@ impl DispatcherState {
             self.draining.add(state, &self.networks, task, node);
         }
         match event {
-            // Networks are supported from level 3 on, so agents have not been informed of them yet. As levels
-            // can be skipped, a higher one can be the first with networks.
+            // Agents get networks only from feature level 3 on. Levels can be skipped, so any raise to 3 or
+            // higher can be the first with networks, and sends them all.
             Event::LevelRaised { level } if *level >= Level::THIRD => {
                 self.update_all_outboxes(|outbox| outbox.all_networks = true);
             }

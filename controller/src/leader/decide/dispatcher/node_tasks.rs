@@ -57,8 +57,8 @@ impl NodeTasks {
         }
     }
 
-    /// Updates the index after an event that begins or ends a move. Returns the task and the nodes that have
-    /// to be notified.
+    /// Updates the index after an event that begins or ends the move of a task. Returns the task, and its old
+    /// and new node, which both have to be notified.
     pub(super) fn apply_move(&mut self, event: &Event) -> Option<(TaskId, [NodeId; 2])> {
         match event {
             Event::TaskMoving { id, moving: Some(moving) } => {
@@ -66,6 +66,7 @@ impl NodeTasks {
                 self.add_destination(*id, moving.to);
                 Some((*id, [from, moving.to]))
             }
+            // The move has ended without success, so the task leaves its destination.
             Event::TaskMoving { id, moving: None } | Event::TaskRemoved { id } => {
                 let to = self.destinations.remove(id)?;
                 self.remove_from(*id, to);
@@ -95,8 +96,9 @@ impl NodeTasks {
                 self.insert(*id, *node);
                 Some((*node, *id))
             }
-            // `TaskEnded`: the task ended without a report of its agent. Reported states need no
-            // notification.
+            // These events change the task's assignment. `TaskEnded` means that the task has ended without a
+            // report of its agent. `TaskReported` is not listed, because the agent knows what it has
+            // reported.
             Event::TaskDesired { id, .. }
             | Event::TaskEnded { id, .. }
             | Event::TaskConnected { id, .. }

@@ -42,8 +42,8 @@ pub(super) struct NodeUpdates {
     /// Descriptions with fields that the cluster's feature level does not support yet. They were proposed
     /// without these fields, and are proposed again when the level rises.
     unsupported: BTreeMap<NodeId, NodeDescription>,
-    /// Descriptions of nodes whose agents got no session because of them. They tell users why, and make no
-    /// node ready.
+    /// Descriptions of nodes whose agents were refused because they have lost their address. They are stored
+    /// to tell users why, but do not make the node ready.
     refused: BTreeMap<NodeId, NodeDescription>,
     /// Volumes that agents have deleted.
     deleted_volumes: BTreeMap<NodeId, Vec<String>>,
@@ -62,11 +62,12 @@ pub(super) struct NodeUpdates {
     conflicts: BTreeMap<NodeId, BTreeMap<String, Vec<String>>>,
     /// Commands that end the moves and holds of volumes which the change of the leader has interrupted.
     interrupted_jobs: Vec<Command>,
+    /// True while a proposal has not been applied yet.
     is_pending: bool,
 }
 
 impl NodeUpdates {
-    /// Records that a node responds.
+    /// Records that a node responds. A description that is waiting stays.
     pub(super) fn mark_responding(&mut self, node: NodeId) {
         self.responding.entry(node).or_default();
     }
@@ -92,7 +93,8 @@ impl NodeUpdates {
         }
     }
 
-    /// Records that a node has data of exactly these volumes.
+    /// Records that a node has data of exactly these volumes. `None` means that its agent is too old to
+    /// report them.
     pub(super) fn set_stored_volumes(&mut self, node: NodeId, volumes: Option<VolumesHeld>) {
         let names = volumes.map(|volumes| volumes.names.into_iter().take(MAX_STORED_VOLUMES));
         let names = names.map(|names| names.filter(|name| check_stored_volume_name(name).is_ok()).collect());
@@ -125,6 +127,7 @@ impl NodeUpdates {
         self.supports_volume_reports = level >= Level::FOURTH;
         self.supports_directory_reports = level >= Level::FIFTH;
         for (node, description) in std::mem::take(&mut self.unsupported) {
+            // A newer description that is already waiting takes precedence.
             self.responding.entry(node).or_default().get_or_insert(description);
         }
     }
@@ -220,19 +223,17 @@ impl NodeUpdates {
         let mut new_states = Vec::new();
         // The volumes of a node have to be known before the node becomes ready for tasks.
         self.take_volume_commands(state, &mut commands);
-        let make_ready = |node: &Node| {
-            tracing::info!(node = %node.id, name = node.name, "a node is ready");
-            (node.id, NodeState::Ready, String::new())
-        };
-        let ready_again = ready_again.into_iter().filter_map(|node| state.node(node));
-        let not_ready_yet = ready_again.filter(|node| node.status.state != NodeState::Ready);
-        new_states.extend(not_ready_yet.map(|node| make_ready(node)));
+        for node in ready_again.into_iter().filter_map(|id| state.node(id)) {
+            if node.status.state != NodeState::Ready {
+                new_states.push(make_ready(node));
+            }
+        }
         while commands.len() + new_states.len() < MAX_UPDATES
             && let Some((node, description)) = self.responding.pop_first()
         {
             let Some(known) = state.node(node) else { continue };
-            if known.status.state != NodeState::Ready && !new_states.iter().any(|(other, ..)| *other == node)
-            {
+            let has_new_state = || new_states.iter().any(|(other, ..)| *other == node);
+            if known.status.state != NodeState::Ready && !has_new_state() {
                 if !returning_nodes.must_wait(state, known, now) {
                     new_states.push(make_ready(known));
                 } else if known.status.state == NodeState::Down {
@@ -240,20 +241,8 @@ impl NodeUpdates {
                     new_states.push((node, NodeState::Unknown, RECONNECTED.to_owned()));
                 }
             }
-            let Some(mut reported) = description else { continue };
-            // Only ready nodes count as unreached. Otherwise, the loss of one node would change the
-            // descriptions of all others.
-            let is_ready =
-                |id: &NodeId| state.node(*id).is_some_and(|other| other.status.state == NodeState::Ready);
-            reported.unreached_nodes.retain(is_ready);
-            let description = reported.lowered_to(state.level());
-            if reported == description {
-                self.unsupported.remove(&node);
-            } else {
-                self.unsupported.insert(node, reported);
-            }
-            if *known.description != description {
-                commands.push(Command::DescribeNode { node, description });
+            if let Some(reported) = description {
+                commands.extend(self.create_description_command(state, known, reported));
             }
         }
         while commands.len() + new_states.len() < MAX_UPDATES
@@ -269,4 +258,36 @@ impl NodeUpdates {
         }
         commands
     }
+
+    /// Returns the command that stores the reported description of a node, unless the state has it already.
+    fn create_description_command(
+        &mut self,
+        state: &State,
+        known: &Node,
+        mut reported: NodeDescription,
+    ) -> Option<Command> {
+        // `unreached_nodes` are the nodes that this node cannot reach. Keep only ready nodes. Otherwise, the
+        // loss of one node would change the descriptions of all others.
+        let is_ready =
+            |id: &NodeId| state.node(*id).is_some_and(|other| other.status.state == NodeState::Ready);
+        reported.unreached_nodes.retain(is_ready);
+        // Remove the fields that the feature level does not support, and keep the full description for
+        // `set_level`.
+        let description = reported.lowered_to(state.level());
+        if reported == description {
+            self.unsupported.remove(&known.id);
+        } else {
+            self.unsupported.insert(known.id, reported);
+        }
+        if *known.description == description {
+            return None;
+        }
+        Some(Command::DescribeNode { node: known.id, description })
+    }
+}
+
+/// Returns the entry of `Command::SetNodeStates` that makes a node ready, and logs that.
+fn make_ready(node: &Node) -> (NodeId, NodeState, String) {
+    tracing::info!(node = %node.id, name = node.name, "a node is ready");
+    (node.id, NodeState::Ready, String::new())
 }

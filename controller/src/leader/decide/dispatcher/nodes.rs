@@ -20,6 +20,8 @@ type StateChange = (NodeId, NodeState, String);
 impl DispatcherState {
     /// Returns the commands about nodes to propose now. Returns none while earlier commands are pending.
     pub(super) fn take_node_commands(&mut self, state: &State, now: Duration) -> Vec<Command> {
+        // Nodes that are down can be expected back for some seconds (`expected_nodes.rs`). End that time if
+        // it is over.
         self.give_up_expected_nodes(state, now);
         if self.node_updates.is_pending() {
             return Vec::new();
@@ -132,7 +134,7 @@ impl DispatcherState {
     }
 }
 
-/// Returns the state changes of nodes that are silent, without many others being silent too.
+/// Returns the state changes of the silent nodes that the failure detector has declared down.
 fn describe_down_nodes(state: &State, silent: &SilentNodes) -> Vec<StateChange> {
     let mut changes = Vec::new();
     for (node, silence) in &silent.down {

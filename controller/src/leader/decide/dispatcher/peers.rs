@@ -1,5 +1,5 @@
 //! Index of what nodes must know about each other to build the tunnels of overlay networks: addresses, keys
-//! and sites.
+//! and *sites* (groups of nodes that reach each other directly).
 //!
 //! Nodes that cannot reach each other directly are *clients* of a *relay* node, which forwards their packets.
 //! A node's *partners* are its relays, or its clients. After a node has changed, `update` returns whom the
@@ -32,6 +32,7 @@ pub(super) struct PeerIndex {
 struct PeerFacts {
     address: String,
     addresses: Vec<String>,
+    /// Address of the node's NAT gateway, if it has one.
     translated_address: String,
     wireguard_key: String,
     is_rootless: bool,
@@ -78,12 +79,18 @@ impl PeerIndex {
     pub(super) fn update(&mut self, state: &State, id: NodeId) -> PeerChanges {
         let node = state.node(id);
         let before = self.facts.remove(&id);
-        self.facts.extend(node.map(|node| (id, PeerFacts::of(node))));
-        let has_changed = before.as_ref() != self.facts.get(&id);
         self.rootless.remove(&id);
-        self.rootless.extend(node.filter(|node| node.description.is_rootless()).map(|node| node.id));
         self.separated.remove(&id);
-        self.separated.extend(node.filter(|node| may_need_relay(node)).map(|node| node.id));
+        if let Some(node) = node {
+            self.facts.insert(id, PeerFacts::of(node));
+            if node.description.is_rootless() {
+                self.rootless.insert(id);
+            }
+            if may_need_relay(node) {
+                self.separated.insert(id);
+            }
+        }
+        let has_changed = before.as_ref() != self.facts.get(&id);
         let relays = if self.separated.is_empty() { Relays::default() } else { Relays::choose(state) };
         let previous = std::mem::replace(&mut self.relays, relays);
 
@@ -92,6 +99,8 @@ impl PeerIndex {
         if has_changed {
             changed.insert(id);
         }
+        // For each changed node, and each node that has become a relay or is one no longer, notify both ends
+        // of its old and new partnerships.
         let mut with_new_partners = BTreeSet::new();
         for node in changed.iter().chain(previous.nodes.symmetric_difference(&self.relays.nodes)) {
             for (partner, _) in previous.list_partners(*node).chain(self.relays.list_partners(*node)) {
@@ -102,16 +111,23 @@ impl PeerIndex {
     }
 }
 
-/// Describes a node as the end of a tunnel. Its key is left out if nothing needs it.
-pub(super) fn describe_peer(node: &Node, way: PeerPath, is_in_encrypted_network: bool) -> NetworkPeer {
+/// Describes a node as the end of a tunnel. `path` tells how the receiving node reaches it.
+pub(super) fn describe_peer(node: &Node, path: PeerPath, is_in_encrypted_network: bool) -> NetworkPeer {
     let machine = &node.description;
-    let text_if = |is_needed: bool, text: &str| if is_needed { text.to_owned() } else { String::new() };
+    // The plain path is the default. All other paths use WireGuard, even in a network that is not encrypted.
+    let is_plain = path == PeerPath::Plain;
+    let needs_key = is_in_encrypted_network || !is_plain;
     NetworkPeer {
         node: node.id.to_string(),
         address: machine.address.clone(),
-        wireguard_key: text_if(is_in_encrypted_network || way != PeerPath::Plain, &machine.wireguard_key),
-        way: text_if(way != PeerPath::Plain, &way.to_string()),
-        translated_address: text_if(!way.has_fixed_endpoint(), &machine.translated_address),
+        wireguard_key: if needs_key { machine.wireguard_key.clone() } else { String::new() },
+        way: if is_plain { String::new() } else { path.to_string() },
+        // It is only needed if the node may not receive packets at its own address.
+        translated_address: if path.has_fixed_endpoint() {
+            String::new()
+        } else {
+            machine.translated_address.clone()
+        },
         ..NetworkPeer::default()
     }
 }

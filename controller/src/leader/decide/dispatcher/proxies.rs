@@ -34,16 +34,17 @@ const MAX_PORTS: usize = 2;
 #[derive(Debug, Default)]
 pub(super) struct ProxyData {
     routing: Arc<Routing>,
-    /// Names that get no certificate of ACME.
+    /// Host names that get their certificates from the cluster's own CA, and not through ACME.
     private_hosts: BTreeSet<String>,
     /// Table of `routing` as JSON.
     table: Bytes,
-    /// The same for the agents of feature level 5, if it differs.
+    /// Table without the features that agents of feature level 5 do not know; `None` if it has no such
+    /// features.
     lowered_table: Option<Bytes>,
     /// False if `routing` has to be derived again. That happens only when it is needed, so that many events
     /// cost it once.
     is_current: bool,
-    /// Answers by their numbers.
+    /// Answers to ACME challenges, by their numbers.
     challenges: BTreeMap<u64, Challenge>,
     last_challenge: u64,
 }
@@ -61,12 +62,15 @@ impl ProxyData {
         }
     }
 
-    /// Adds the table to a message, with the files that it names as the state stores them.
+    /// Adds the table to a message, with the secrets and configs that it names, still encrypted.
     fn add_table(&self, state: &State, news: &mut ProxyNews) {
-        (news.table, news.full_table) = match &self.lowered_table {
-            Some(lowered) => (lowered.clone(), self.table.clone()),
-            None => (self.table.clone(), Bytes::new()),
-        };
+        // Older agents read only `table`. Newer agents prefer `full_table` if it is set.
+        if let Some(lowered) = &self.lowered_table {
+            news.table = lowered.clone();
+            news.full_table = self.table.clone();
+        } else {
+            news.table = self.table.clone();
+        }
         news.files.extend(self.routing.files.iter().filter_map(|(kind, name, version)| {
             Some(ProxyFile {
                 data: state.file_version(*kind, name, version)?.data.bytes().to_vec().into(),
@@ -85,8 +89,10 @@ pub(super) struct SentToProxy {
     /// Ports of the last message. `None` until this session has sent one; a proxy may still run from an
     /// earlier session.
     ports: Option<Vec<(Entrance, u16)>>,
+    /// True if the node is drained or shuts down, so that the proxy's health check has to fail.
     is_draining: bool,
     table: Bytes,
+    /// Fingerprints of the certificates that the agent has.
     certificates: BTreeSet<String>,
     /// Number of each challenge, with the sequence number of its first message.
     challenges: BTreeMap<u64, u64>,
@@ -103,13 +109,9 @@ impl SentToProxy {
     ) -> Option<ProxyNews> {
         let node = state.node(node)?;
         let ports = data.routing.list_ports(state, node);
-        let may_run = self.ports.as_ref().map_or(self.status.is_some(), |ports| !ports.is_empty());
         let sequence = self.sequence + 1;
         if ports.is_empty() {
-            // The node should run no proxy. A message without ports stops a proxy that may be running.
-            let ports = if may_run { Some(Vec::new()) } else { self.ports.take() };
-            *self = SentToProxy { sequence, ports, status: self.status.take(), ..Self::default() };
-            return may_run.then(|| ProxyNews { sequence, ..ProxyNews::default() });
+            return self.stop_proxy(sequence);
         }
         let find_port = |wanted| {
             ports.iter().find(|(entrance, _)| *entrance == wanted).map_or(0, |(_, port)| u32::from(*port))
@@ -121,25 +123,7 @@ impl SentToProxy {
             is_draining: node.must_release_tasks(),
             ..ProxyNews::default()
         };
-        for known in state.site_certificates().filter(|known| is_served(state, &data.private_hosts, known)) {
-            let Some(issued) = &known.issued else { continue };
-            let id = issued.fingerprint.clone();
-            if !self.certificates.contains(&id) {
-                news.certificates.push(ProxyCertificate {
-                    id: id.clone(),
-                    names: if known.issuer == Issuer::Cluster && *known.name == *FALLBACK_NAME {
-                        Vec::new()
-                    } else {
-                        issued.names.clone()
-                    },
-                    rank: rank_certificate(known),
-                    expires: issued.expires.0,
-                    chain: issued.chain.clone(),
-                    key: issued.key.bytes().to_vec().into(),
-                });
-            }
-            news.certificate_ids.push(id);
-        }
+        self.add_certificates(state, data, &mut news);
         let certificates: BTreeSet<String> = news.certificate_ids.iter().cloned().collect();
         let has_same_listeners = self.ports.as_ref() == Some(&ports) && self.is_draining == news.is_draining;
         let has_same_contents = || {
@@ -156,6 +140,8 @@ impl SentToProxy {
         }
         news.challenges =
             serde_json::to_vec(&data.challenges.values().collect::<Vec<_>>()).unwrap_or_default().into();
+        // A challenge keeps the number of its first message, which `is_challenge_ready` compares with the
+        // agent's confirmation.
         self.challenges = data
             .challenges
             .keys()
@@ -166,6 +152,43 @@ impl SentToProxy {
         self.certificates = certificates;
         self.is_draining = news.is_draining;
         Some(news)
+    }
+
+    /// Handles a node that should run no proxy. Returns a message without ports, which stops the proxy, if
+    /// one may be running.
+    fn stop_proxy(&mut self, sequence: u64) -> Option<ProxyNews> {
+        let may_run = match &self.ports {
+            Some(sent_ports) => !sent_ports.is_empty(),
+            // This session has sent nothing. A status shows that a proxy may be left from an earlier session.
+            None => self.status.is_some(),
+        };
+        let ports = if may_run { Some(Vec::new()) } else { self.ports.take() };
+        // Forget what was sent, so that a new proxy gets everything again.
+        *self = SentToProxy { sequence, ports, status: self.status.take(), ..Self::default() };
+        may_run.then(|| ProxyNews { sequence, ..ProxyNews::default() })
+    }
+
+    /// Adds the ids of all certificates to a message, and the contents of those that the agent does not have
+    /// yet.
+    fn add_certificates(&self, state: &State, data: &ProxyData, news: &mut ProxyNews) {
+        for known in state.site_certificates().filter(|known| is_served(state, &data.private_hosts, known)) {
+            let Some(issued) = &known.issued else { continue };
+            let id = issued.fingerprint.clone();
+            if !self.certificates.contains(&id) {
+                // The fallback certificate is for all names that have no other certificate. It is sent
+                // without names.
+                let is_fallback = known.issuer == Issuer::Cluster && *known.name == *FALLBACK_NAME;
+                news.certificates.push(ProxyCertificate {
+                    id: id.clone(),
+                    names: if is_fallback { Vec::new() } else { issued.names.clone() },
+                    rank: rank_certificate(known),
+                    expires: issued.expires.0,
+                    chain: issued.chain.clone(),
+                    key: issued.key.bytes().to_vec().into(),
+                });
+            }
+            news.certificate_ids.push(id);
+        }
     }
 }
 
@@ -178,18 +201,20 @@ pub fn list_proxy_nodes(state: &State, routing: &Routing) -> impl Iterator<Item 
 impl DispatcherState {
     /// Notifies the sessions if an event concerns their proxies.
     pub(super) fn observe_proxies(&mut self, state: &State, event: &Event) {
-        let is_affected = self.proxies.is_current && self.proxies.routing.is_affected_by(state, event);
-        let is_certificate = matches!(
+        // If the routes are outdated already, the sessions were notified when that happened.
+        let changes_routes = self.proxies.is_current && self.proxies.routing.is_affected_by(state, event);
+        let changes_certificates = matches!(
             event,
             Event::ProxyRecordStored { record: ProxyRecord::Certificate(_) | ProxyRecord::Settings(_) }
                 | Event::SiteCertificateRemoved { .. }
         );
-        if is_affected || is_certificate {
-            if is_affected {
-                self.proxies.is_current = false;
-            }
+        if changes_routes {
+            self.proxies.is_current = false;
+        }
+        if changes_routes || changes_certificates {
             self.update_all_outboxes(|outbox| outbox.proxy = true);
         } else if let Event::AvailabilityChanged { node, .. } = event {
+            // This can change `is_draining` of that node.
             self.update_outbox(*node, |outbox| outbox.proxy = true);
         }
     }
@@ -210,7 +235,9 @@ impl DispatcherState {
         status.ports.truncate(MAX_PORTS);
         // The first status may show a proxy that is left from a time when there were routes, and has to be
         // stopped.
-        if session.proxy.status.replace(status).is_none() {
+        let is_first_status = session.proxy.status.is_none();
+        session.proxy.status = Some(status);
+        if is_first_status {
             self.update_outbox(node, |outbox| outbox.proxy = true);
         }
     }
@@ -254,9 +281,13 @@ impl DispatcherState {
     pub fn is_challenge_ready(&mut self, state: &State, number: u64) -> bool {
         let routing = self.find_routing(state);
         list_proxy_nodes(state, &routing).all(|node| {
-            let sent = self.sessions.get(&node).map(|session| &session.proxy);
-            sent.and_then(|sent| sent.status.as_ref().zip(sent.challenges.get(&number)))
-                .is_some_and(|(status, first)| status.sequence >= *first)
+            let Some(session) = self.sessions.get(&node) else { return false };
+            let Some(status) = &session.proxy.status else { return false };
+            session
+                .proxy
+                .challenges
+                .get(&number)
+                .is_some_and(|first_sequence| status.sequence >= *first_sequence)
         })
     }
 }

@@ -37,35 +37,40 @@ fn list_build_pushes(build: &Build) -> Vec<String> {
     }
 }
 
+/// Returns the pushes of a `docker commit`. Unless it is `local`, the image is pushed to the registry in its
+/// name.
 fn find_commit_pushes(commit: &Commit) -> Option<PushRequest> {
     match (commit.local, &*commit.store) {
         (false, _) => push(vec![commit.name.clone()]),
         // The image stays on the node.
         (true, "") => None,
+        // The image goes to the store.
         (true, _) => store(vec![commit.name.clone()]),
     }
 }
 
-/// `is_limited` is true if the client is not an admin.
+/// Returns the pushes of an action of Docker's API. `is_limited` is true if the client is not an admin.
 fn find_action_pushes(action: &ImageAction, is_limited: bool) -> Option<PushRequest> {
     use image_action::What;
-    let is_shared = !action.store.is_empty();
+    let has_store = !action.store.is_empty();
     match action.what.as_ref()? {
         What::Push(request) => push(vec![request.name.clone()]),
+        // A build pushes its cache. If there is a store, it also adds its images to that.
         What::Build(BuildImage { names, cache_to, .. }) => {
             let cache = push(vec![cache_to.clone()]);
-            if !is_shared {
+            if !has_store {
                 return cache;
             }
             let Some(stored) = store(names.clone()) else { return cache };
             Some(PushRequest { images: cache.unwrap_or_default().images, ..stored })
         }
-        What::Tag(request) if is_shared => store(vec![request.name.clone()]),
-        What::Pull(request) if is_shared => store(vec![request.name.clone()]),
-        What::Import(request) if is_shared => store(vec![request.name.clone()]),
-        What::Load(_) if is_shared && is_limited => store(Vec::new()),
-        // Only the node finds out the names of these images.
-        What::Load(_) | What::Remove(_) if is_shared => {
+        What::Tag(request) if has_store => store(vec![request.name.clone()]),
+        What::Pull(request) if has_store => store(vec![request.name.clone()]),
+        What::Import(request) if has_store => store(vec![request.name.clone()]),
+        // A non-admin user may only add the loaded images, without names.
+        What::Load(_) if has_store && is_limited => store(Vec::new()),
+        // Only the node finds out the names of these images, so it may manage the whole store.
+        What::Load(_) | What::Remove(_) if has_store => {
             Some(PushRequest { store_access: StoreAccess::Manage.into(), ..PushRequest::default() })
         }
         _ => None,

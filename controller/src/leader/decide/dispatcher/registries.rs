@@ -73,13 +73,14 @@ pub fn create_registry_settings<'a>(
 /// Returns the registries of the images of all tasks that run or have to run.
 fn list_image_registries(state: &State, tasks: impl IntoIterator<Item = TaskId>) -> BTreeSet<&str> {
     let tasks = tasks.into_iter().filter_map(|id| state.task(id));
-    // Users of a node's own socket have no right to the cluster's credentials.
-    let is_local = |task: &Task| {
+    // Containers that were created through a node's own Docker socket are left out, because its users have no
+    // right to the cluster's credentials.
+    let is_of_node_user = |task: &Task| {
         let run = state.service(task.service).and_then(|service| service.spec.run);
         run.is_some_and(|run| run.created_by_node_user)
     };
-    let wanted =
-        tasks.filter(|task| !task.is_final() && task.desired <= DesiredState::Running && !is_local(task));
+    let wanted = tasks
+        .filter(|task| !task.is_final() && task.desired <= DesiredState::Running && !is_of_node_user(task));
     let images = wanted.filter_map(|task| Some(&state.template_of(task)?.container.image));
     // A command in the container of another task has no image, and gives its node no access to a registry.
     images.filter(|image| !image.is_empty()).map(|image| image_registry(image)).collect()

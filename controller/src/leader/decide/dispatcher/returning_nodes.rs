@@ -57,7 +57,8 @@ impl ReturningNode {
             return false;
         }
         if self.was_unknown {
-            // This node may have been lost long before the others were declared down.
+            // An unknown node may have been lost long before the others were declared down, so there is no
+            // upper limit.
             since.plus(JOINT_LOSS_WINDOW) >= self.lost_at
         } else {
             were_lost_together(self.lost_at, since)
@@ -78,13 +79,15 @@ impl ReturningNodes {
             return true;
         }
         let was_unknown = node.status.state == NodeState::Unknown;
+        // No report is needed if the node has kept its tasks, or has none.
         let has_reported = was_unknown || state.find_load(node.id).is_none();
         let returning =
             ReturningNode { reconnected_at: now, lost_at: node.status.since, was_unknown, has_reported };
         // A new node was never lost, so it becomes ready at once.
-        if node.awaits_first_session()
-            || (has_reported && !self.waits_for_others(state, &[(node.id, returning)]))
-        {
+        if node.awaits_first_session() {
+            return false;
+        }
+        if has_reported && !self.waits_for_others(state, &[(node.id, returning)]) {
             return false;
         }
         if self.nodes.is_empty() {
@@ -160,7 +163,8 @@ impl ReturningNodes {
     fn waits_for_others(&self, state: &State, returning: &[(NodeId, ReturningNode)]) -> bool {
         let is_back =
             |id: &NodeId| self.nodes.contains_key(id) || returning.iter().any(|(other, _)| other == id);
-        let down = state.nodes().filter(|node| node.status.state == NodeState::Down && !is_back(&node.id));
-        down.into_iter().any(|node| returning.iter().any(|(_, returning)| returning.waits_for(node)))
+        let mut still_down =
+            state.nodes().filter(|node| node.status.state == NodeState::Down && !is_back(&node.id));
+        still_down.any(|node| returning.iter().any(|(_, waiting)| waiting.waits_for(node)))
     }
 }

@@ -152,37 +152,18 @@ impl Session {
     pub(super) fn take_messages(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
         let mut outbox = take(&mut self.outbox);
         if context.state.node(self.key.node).is_some_and(|node| node.volumes.awaits_report) {
-            // After a restore from a backup, the volumes on the node have to be known first. Tasks whose
-            // volumes have moved since the backup are reassigned before the node gets its assignment. The
-            // full assignment stays in the outbox until then, and will include the other changes.
+            // After the cluster was restored from a backup, the node must report its volumes first, so that
+            // tasks whose volumes have moved since the backup can be reassigned. Until then, the full
+            // assignment stays in the outbox. It will include the changes that are dropped here.
             self.outbox.full_assignment = take(&mut outbox.full_assignment);
             outbox.changed_tasks.clear();
             outbox.changed_networks = NetworkChanges::default();
             outbox.all_networks = false;
         }
         let mut messages = Vec::new();
-        if outbox.welcome {
-            messages.push(Message::Welcome(self.create_welcome(context)));
-        } else if outbox.heartbeat_settings {
-            let heartbeat = millis(self.spread(context.heartbeat));
-            // The heartbeat settings are sent under the name `Pace`.
-            messages.push(Message::Pace(Pace { heartbeat, ttl: millis(context.node_timeout) }));
-        }
-        if outbox.controller_addresses {
-            messages.push(Message::Controllers(Controllers { addresses: context.controllers.to_vec() }));
-        }
-        messages.extend(
-            outbox.acknowledged_reports.map(|sequence| Message::ReportsTaken(ReportsTaken { sequence })),
-        );
-        if outbox.acknowledges_heartbeat {
-            // Below feature level 5, the state does not contain that a node shuts down.
-            let releases_tasks = context.state.level() >= Level::FIFTH;
-            messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
-        }
-        if outbox.floating_address || (outbox.welcome && context.floating_part.is_some()) {
-            messages.push(Message::FloatingAddress(context.floating_part.cloned().unwrap_or_default()));
-        }
-        // A proxy has to give up a port before a service gets it.
+        self.add_session_messages(context, &outbox, &mut messages);
+        // The proxy's settings come before the networks and tasks, because it has to give up a port before a
+        // service gets it.
         if outbox.proxy || outbox.full_assignment {
             messages.extend(
                 self.proxy
@@ -196,33 +177,17 @@ impl Session {
             let update = if outbox.full_assignment || outbox.all_networks {
                 Some(self.network_updates.build_full(context.networks))
             } else {
-                // New tasks must find the names of all that have started before them.
-                let changed = outbox.changed_networks.take_next(!outbox.changed_tasks.is_empty());
+                // Many changes are split over several updates, and the rest returns to the outbox. But if
+                // tasks follow, all changes are sent now, so that new tasks find the names of all tasks that
+                // have started before them.
+                let needs_all = !outbox.changed_tasks.is_empty();
+                let changed = outbox.changed_networks.take_next(needs_all);
                 self.outbox.changed_networks = take(&mut outbox.changed_networks);
                 self.network_updates.build_difference(context.networks, changed)
             };
             messages.extend(update.map(Message::NetworkNews));
         }
-        // Tasks that have to stop, but keep running until no node sends them new connections.
-        let draining = context.networks.draining;
-        if outbox.full_assignment {
-            self.registries.reset();
-        }
-        if outbox.full_assignment || outbox.registry_settings || !outbox.changed_tasks.is_empty() {
-            let tasks = context.node_tasks.tasks_of(self.key.node);
-            messages.extend(self.registries.take_changes(context.state, tasks).map(Message::Registries));
-        }
-        if outbox.full_assignment {
-            let tasks = context.node_tasks.tasks_of(self.key.node);
-            let full = self.assignment.build_full(context.state, tasks, draining);
-            // The agent needs the secrets and configs before the tasks that use them.
-            messages.extend(self.assignment.take_files(context.state).map(Message::File));
-            messages.push(Message::Full(full));
-        } else if !outbox.changed_tasks.is_empty() {
-            let difference = self.assignment.build_difference(context.state, outbox.changed_tasks, draining);
-            messages.extend(self.assignment.take_files(context.state).map(Message::File));
-            messages.extend(difference.map(Message::Difference));
-        }
+        self.add_assignment_messages(context, &mut outbox, &mut messages);
         if !outbox.released_tasks.is_empty() {
             let tasks = outbox.released_tasks.iter().map(ToString::to_string).collect();
             messages.push(Message::TasksReleased(TasksReleased { tasks }));
@@ -232,6 +197,69 @@ impl Session {
         }
         messages.extend(outbox.streams.into_iter().map(Message::OpenStream));
         messages
+    }
+
+    /// Adds the small messages that do not depend on tasks: the welcome, settings and acknowledgements.
+    fn add_session_messages(
+        &self,
+        context: &SessionContext<'_>,
+        outbox: &Outbox,
+        messages: &mut Vec<Message>,
+    ) {
+        // The welcome contains the heartbeat settings. Later changes of them are sent as `Pace`.
+        if outbox.welcome {
+            messages.push(Message::Welcome(self.create_welcome(context)));
+        } else if outbox.heartbeat_settings {
+            let heartbeat = millis(self.jitter_interval(context.heartbeat));
+            messages.push(Message::Pace(Pace { heartbeat, ttl: millis(context.node_timeout) }));
+        }
+        if outbox.controller_addresses {
+            messages.push(Message::Controllers(Controllers { addresses: context.controllers.to_vec() }));
+        }
+        if let Some(sequence) = outbox.acknowledged_reports {
+            messages.push(Message::ReportsTaken(ReportsTaken { sequence }));
+        }
+        if outbox.acknowledges_heartbeat {
+            // This tells the agent whether the leader moves its tasks away when the machine shuts down. Below
+            // feature level 5, the state cannot record a shutdown.
+            let releases_tasks = context.state.level() >= Level::FIFTH;
+            messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
+        }
+        // An empty message tells the node that it is no longer a candidate for the floating address.
+        if outbox.floating_address || (outbox.welcome && context.floating_part.is_some()) {
+            messages.push(Message::FloatingAddress(context.floating_part.cloned().unwrap_or_default()));
+        }
+    }
+
+    /// Adds the assignment or its changes, after the registry logins, secrets and configs that its tasks
+    /// need.
+    fn add_assignment_messages(
+        &mut self,
+        context: &SessionContext<'_>,
+        outbox: &mut Outbox,
+        messages: &mut Vec<Message>,
+    ) {
+        if outbox.full_assignment {
+            self.registries.reset();
+        }
+        if outbox.full_assignment || outbox.registry_settings || !outbox.changed_tasks.is_empty() {
+            let tasks = context.node_tasks.tasks_of(self.key.node);
+            messages.extend(self.registries.take_changes(context.state, tasks).map(Message::Registries));
+        }
+        // Tasks that have to stop, but keep running until no node sends them new connections.
+        let draining = context.networks.draining;
+        // Building the assignment determines the files, so it is built first and sent last.
+        if outbox.full_assignment {
+            let tasks = context.node_tasks.tasks_of(self.key.node);
+            let full = self.assignment.build_full(context.state, tasks, draining);
+            messages.extend(self.assignment.take_files(context.state).map(Message::File));
+            messages.push(Message::Full(full));
+        } else if !outbox.changed_tasks.is_empty() {
+            let changed = take(&mut outbox.changed_tasks);
+            let difference = self.assignment.build_difference(context.state, changed, draining);
+            messages.extend(self.assignment.take_files(context.state).map(Message::File));
+            messages.extend(difference.map(Message::Difference));
+        }
     }
 
     /// Returns the volumes that the agent has to delete, or `None` if there are none.
@@ -260,7 +288,7 @@ impl Session {
         Welcome {
             term: context.term,
             session: number,
-            heartbeat: millis(self.spread(context.heartbeat)),
+            heartbeat: millis(self.jitter_interval(context.heartbeat)),
             ttl: millis(context.node_timeout),
             node_id: node.to_string(),
             node_name: name.unwrap_or_default(),
@@ -269,7 +297,7 @@ impl Session {
 
     /// Returns 80 to 100 % of the heartbeat interval, different for each session. Otherwise, agents that
     /// reconnected at the same moment would always send their heartbeats together.
-    fn spread(&self, heartbeat: Duration) -> Duration {
+    fn jitter_interval(&self, heartbeat: Duration) -> Duration {
         let SessionKey { node, number } = self.key;
         let percent = node.0.wrapping_mul(31).wrapping_add(number) % 21 + 80;
         heartbeat * u32::try_from(percent).unwrap_or(100) / 100
