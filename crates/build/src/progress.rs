@@ -7,7 +7,7 @@ use crate::events::Event;
 /// Formats events as lines.
 #[derive(Debug, Default)]
 pub struct PlainProgress {
-    /// Incomplete output lines of the running steps.
+    /// For each running step, by number: its output since the last line break, which is not printed yet.
     running: BTreeMap<u32, Vec<u8>>,
     /// Number of the step that the last printed line belongs to. 0 if no line was printed yet.
     last_step: u32,
@@ -25,16 +25,17 @@ impl PlainProgress {
             Event::Log { step, bytes } => {
                 let Some(unprinted) = self.running.get_mut(step) else { return String::new() };
                 unprinted.extend_from_slice(bytes);
+                // Only complete lines are printed, because each line is prefixed with the number of its step.
                 let Some(end) = unprinted.iter().rposition(|b| *b == b'\n') else {
                     return String::new();
                 };
-                let lines: Vec<u8> = unprinted.drain(..=end).collect();
-                let text = String::from_utf8_lossy(&lines).into_owned();
-                let lines: String = text
+                let complete_lines: Vec<u8> = unprinted.drain(..=end).collect();
+                let text = String::from_utf8_lossy(&complete_lines).into_owned();
+                let prefixed_lines: String = text
                     .lines()
                     .map(|line| format!("#{step} {}\n", remove_control_characters(line)))
                     .collect();
-                self.switch_step(*step) + &lines
+                self.switch_step(*step) + &prefixed_lines
             }
             Event::Done { step, cached, millis } => {
                 let outcome = if *cached {
@@ -50,14 +51,15 @@ impl PlainProgress {
         }
     }
 
-    /// Separates the lines of different steps with an empty line.
+    /// Records that the next line belongs to `step`. Returns the text to print before that line: an empty
+    /// line if the previous line belongs to another step, otherwise nothing.
     fn switch_step(&mut self, step: u32) -> String {
         if self.last_step == step {
             return String::new();
         }
-        let first = self.last_step == 0;
+        let is_first_line = self.last_step == 0;
         self.last_step = step;
-        if first { String::new() } else { "\n".to_owned() }
+        if is_first_line { String::new() } else { "\n".to_owned() }
     }
 
     /// Removes a finished step, and returns the text for its incomplete last line.

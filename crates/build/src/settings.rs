@@ -15,7 +15,8 @@ pub struct CommandSettings {
     /// Allows `RUN --network=host`, like BuildKit's entitlement `network.host`. It is also allowed if
     /// `network` is [`RunNetwork::Host`].
     pub allow_host_network: bool,
-    /// Additional entries of `/etc/hosts`. The address `host-gateway` means the node.
+    /// Additional entries of `/etc/hosts`, as host name and address. The address `host-gateway` means the
+    /// node.
     pub hosts: Vec<(String, String)>,
     /// Size of `/dev/shm` in bytes.
     pub shm_size: Option<u64>,
@@ -23,7 +24,7 @@ pub struct CommandSettings {
     pub ulimits: BTreeMap<String, (i64, i64)>,
 }
 
-/// Steps whose results are exported.
+/// Selects the steps of a build whose results are exported to a cache image in a registry (`--cache-to`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheMode {
     /// All steps.
@@ -34,12 +35,15 @@ pub enum CacheMode {
 }
 
 impl CacheMode {
-    /// Parses a cache image: `NAME` or `type=registry,ref=NAME[,mode=min|max]`. `NAME` alone exports
-    /// all steps. The second form has the default of BuildKit, and exports only steps whose layers are part
-    /// of the image.
+    /// Parses the description of a cache image, and returns the image's name and the mode. There are two
+    /// forms:
+    ///
+    /// * `NAME` has the mode [`CacheMode::Max`].
+    /// * `type=registry,ref=NAME[,mode=min|max]` has the mode [`CacheMode::Min`] by default, as in BuildKit.
     ///
     /// # Errors
-    /// For another kind of cache.
+    /// If the second form has another type than `registry`, an invalid mode, an unsupported field, or no
+    /// name.
     pub fn parse_image(text: &str) -> anyhow::Result<(&str, CacheMode)> {
         if !text.contains('=') {
             return Ok((text, CacheMode::Max));
@@ -57,7 +61,8 @@ impl CacheMode {
                 Some(("mode", "min")) => mode = CacheMode::Min,
                 Some(("mode", "max")) => mode = CacheMode::Max,
                 Some(("mode", _)) => return Err(invalid("mode must be min or max")),
-                // The cache always has this format.
+                // The cache is always an image manifest with OCI media types, so these options change
+                // nothing.
                 Some(("image-manifest" | "oci-mediatypes", "true")) => {}
                 _ => return Err(invalid(&format!("{field} is not supported"))),
             }

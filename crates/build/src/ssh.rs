@@ -6,7 +6,7 @@ pub mod client;
 pub mod node;
 mod protocol;
 
-/// ID of the agent that is used if a mount or an option names no other.
+/// ID of the SSH agent that is used if `RUN --mount=type=ssh` or `--ssh` gives no ID.
 pub const DEFAULT_ID: &str = "default";
 /// Largest number of simultaneous connections of a build.
 const MAX_CONNECTIONS: usize = 64;

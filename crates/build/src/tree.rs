@@ -1,4 +1,4 @@
-//! Common view of files to copy from: a context or a mounted root file system.
+//! Common view of the files that a build step copies from: a build context or a mounted root file system.
 //!
 //! Both are untrusted, so this module resolves symbolic links itself, as if the tree were the root directory:
 //! neither an absolute link nor `..` can lead out of it.
@@ -29,8 +29,9 @@ pub struct FileNode {
     pub gid: u32,
     /// Modification time in seconds since 1970. If absent, the current time is used.
     pub mtime: Option<i64>,
-    /// Identifies a regular file with several names (hard links) within its tree: device and inode, or 0 and
-    /// a number in the context. `None` for other files.
+    /// Identifies a regular file with several names (hard links) within its tree. In a directory, the pair is
+    /// the device and the inode. In a build context, it is 0 and the number that the context's manifest has
+    /// for the file. `None` for other files.
     pub hard_link: Option<(u64, u64)>,
 }
 
@@ -135,7 +136,11 @@ impl FileTree<'_> {
         Ok(self.read_node(&path)?.map(|node| (path, node)))
     }
 
-    /// Returns a path without symbolic links. With [`OnMissing::Stop`], returns `None` if it does not exist.
+    /// Resolves `..` and the symbolic links in `path`, part by part. The result is relative to the root of
+    /// the tree: with a link `bin -> /usr/bin`, `/bin/sh` becomes `usr/bin/sh`.
+    ///
+    /// A link in the last part is only followed if `follow_last` is set. Returns `None` only with
+    /// [`OnMissing::Stop`], if the path does not exist.
     fn follow_links(&self, path: &str, follow_last: bool, missing: OnMissing) -> io::Result<Option<String>> {
         // Parts that are not resolved yet. They are reversed, so that the next part is the last element.
         let mut rest: Vec<String> = split_path(path);
@@ -157,12 +162,15 @@ impl FileTree<'_> {
                     if links > MAX_LINKS {
                         return Err(io::Error::other(format!("{path} is a loop of symbolic links")));
                     }
+                    // The link is replaced by the parts of its target. An absolute target starts at the root
+                    // of the tree.
                     resolved.pop();
                     if target.starts_with('/') {
                         resolved.clear();
                     }
                     rest.extend(split_path(&target).into_iter().rev());
                 }
+                // More parts follow, but only a directory can contain them, so the path does not exist.
                 Some(node)
                     if missing == OnMissing::Stop && !rest.is_empty() && node.kind != NodeKind::Directory =>
                 {
@@ -178,7 +186,9 @@ impl FileTree<'_> {
 /// Reaction to a part of a path that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnMissing {
+    /// Report that the path does not exist.
     Stop,
+    /// Keep the part, and continue with the next one.
     Accept,
 }
 
@@ -186,7 +196,8 @@ fn split_path(path: &str) -> Vec<String> {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).map(str::to_owned).collect()
 }
 
-/// Reads the attributes of a file without following links. Sockets are ignored.
+/// Reads the attributes of a file without following links. Returns `None` if the file does not exist or is a
+/// socket.
 pub(crate) fn inspect_file(path: &Path) -> io::Result<Option<FileNode>> {
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
@@ -195,20 +206,20 @@ pub(crate) fn inspect_file(path: &Path) -> io::Result<Option<FileNode>> {
         }
         Err(e) => return Err(e),
     };
-    let kind = metadata.file_type();
-    let hard_link = (kind.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
-    let kind = if kind.is_file() {
+    let file_type = metadata.file_type();
+    let hard_link = (file_type.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
+    let kind = if file_type.is_file() {
         NodeKind::File(Content::File(path.to_owned(), None))
-    } else if kind.is_dir() {
+    } else if file_type.is_dir() {
         NodeKind::Directory
-    } else if kind.is_symlink() {
+    } else if file_type.is_symlink() {
         let target = fs::read_link(path)?.into_os_string().into_string();
         NodeKind::Link(target.map_err(|target| {
             io::Error::other(format!("{} links to {target:?}, which is not valid UTF-8", path.display()))
         })?)
-    } else if kind.is_fifo() {
+    } else if file_type.is_fifo() {
         NodeKind::Fifo
-    } else if kind.is_char_device() || kind.is_block_device() {
+    } else if file_type.is_char_device() || file_type.is_block_device() {
         // The mask (`S_IFMT`) selects the bits of the file type.
         NodeKind::Device(metadata.mode() & 0o170_000, metadata.rdev())
     } else {

@@ -70,33 +70,35 @@ impl BuildRequest {
 }
 
 impl<F: Send> Upload<F> {
-    /// Sends the request and the lists of files, and then the contents that arrive in `missing`. Ends with
-    /// the session.
+    /// Runs the client side of the session (see the module's comment), and returns when the session ends.
+    ///
+    /// The caller reads from the node which contents it lacks, and passes their digests through `missing`.
     ///
     /// # Errors
-    /// If a file cannot be read, or changes.
+    /// If a file cannot be read or changes, a message is too long, or the node requests an unknown content.
     pub async fn run(
         mut self,
         request: BuildRequest,
         mut missing: mpsc::Receiver<Vec<Digest>>,
     ) -> Result<()> {
-        // The name of each named context is also sent as a separate message. A node that does not support
-        // named contexts rejects this message, instead of ignoring the contexts and building the wrong image.
-        let names: Vec<String> = request.contexts.keys().cloned().collect();
+        let context_names: Vec<String> = request.contexts.keys().cloned().collect();
         self.send(&Message::Request(Box::new(request))).await?;
-        // `None` is the main context.
-        for name in std::iter::once(None).chain(names.into_iter().map(Some)) {
+        // The main context, which has no name, comes first.
+        for name in std::iter::once(None).chain(context_names.into_iter().map(Some)) {
+            // The name is sent even if the context has no local files. A node that does not support named
+            // contexts rejects this message, instead of ignoring the contexts and building the wrong image.
             if let Some(name) = &name {
                 self.send(&Message::Context(name.clone())).await?;
             }
-            let files = self.files.iter().find(|files| files.name == name);
-            let entries: Vec<_> = files.iter().flat_map(|files| files.manifest.entries()).cloned().collect();
+            let Some(files) = self.files.iter().find(|files| files.name == name) else { continue };
+            let entries: Vec<_> = files.manifest.entries().cloned().collect();
             for batch in entries.chunks(BATCH_SIZE) {
                 self.send(&Message::Entries(batch.to_vec())).await?;
             }
         }
         self.send(&Message::EndOfEntries).await?;
-        let Some(missing) = missing.recv().await else { return Ok(()) };
+        let Some(missing_digests) = missing.recv().await else { return Ok(()) };
+        // Path and size of a local file with each digest.
         let mut paths: BTreeMap<Digest, (PathBuf, u64)> = BTreeMap::new();
         for files in &self.files {
             for entry in files.manifest.entries() {
@@ -105,7 +107,7 @@ impl<F: Send> Upload<F> {
                 }
             }
         }
-        for digest in missing {
+        for digest in missing_digests {
             let Some((path, size)) = paths.get(&digest) else {
                 return Err(anyhow!("the node requested {digest}, which is not in the build context"));
             };
@@ -135,9 +137,9 @@ impl<F: Send> Upload<F> {
         let mut hasher = digest.hasher();
         let mut remaining = size;
         while remaining > 0 {
-            let size =
+            let chunk_size =
                 usize::try_from(remaining).unwrap_or(usize::MAX).min(FRAMES_PER_CHUNK * self.frame_size);
-            let mut chunk = vec![0; size];
+            let mut chunk = vec![0; chunk_size];
             let count = file.read(&mut chunk).map_err(failed)?;
             if count == 0 {
                 return Err(changed());

@@ -19,7 +19,7 @@ impl Controllers {
         let mut previous = Vec::new();
         loop {
             tokio::time::sleep(UPDATE_INTERVAL).await;
-            // The next call reports a failure to connect.
+            // A failure to connect is ignored here, because the program's next API call reports it.
             if let Ok(connection) = self.connect().await
                 && let Some(reported) = fetch_addresses(&connection).await
             {
@@ -48,20 +48,28 @@ pub async fn fetch_addresses(connection: &Connected) -> Option<Vec<String>> {
     (!addresses.is_empty()).then_some(addresses)
 }
 
-/// Returns the addresses to use: the known ones in their current order, then new ones.
+/// Updates the `known` addresses with those that the cluster has just `reported`. Returns the known addresses
+/// that remain, in their current order, followed by the new ones.
 ///
-/// An address is dropped if the cluster has reported it in the `previous` list, and no longer does. Other
-/// addresses are the user's: DNS names, or the outer addresses of NAT gateways and tunnels. Without a
-/// previous list, all unreported addresses are dropped if the connection uses a reported address.
+/// A known address that is not reported is either that of a removed controller, or one that the user has
+/// configured: a DNS name, or the outer address of a NAT gateway or tunnel. Only the first kind is dropped.
+/// The kinds are told apart as follows:
+///
+/// * If there is a `previous` report, the addresses in it are those of controllers.
+/// * Otherwise `connected`, the address in use, decides. If it is reported, the client reaches the
+///   controllers directly, so all known addresses are taken for those of controllers. If not, all are kept.
 pub fn merge_addresses(
     known: &[String],
     connected: &str,
     previous: Option<&[String]>,
     reported: &[String],
 ) -> Vec<String> {
-    let is_direct = reported.iter().any(|address| address == connected);
-    let was_reported = |address: &String| previous.map_or(is_direct, |previous| previous.contains(address));
-    let is_kept = |address: &&String| reported.contains(address) || !was_reported(address);
+    let is_connected_directly = reported.iter().any(|address| address == connected);
+    let came_from_cluster = |address: &String| match previous {
+        Some(previous) => previous.contains(address),
+        None => is_connected_directly,
+    };
+    let is_kept = |address: &&String| reported.contains(address) || !came_from_cluster(address);
     let mut merged: Vec<String> = known.iter().filter(is_kept).cloned().collect();
     for address in reported {
         if !merged.contains(address) {

@@ -1,5 +1,8 @@
-//! From a Compose file to a running stack. [`Client::deploy`] takes all steps. Programs that show the plan
-//! first, or that prepare images in another way, call the steps themselves.
+//! Deploys a stack: loads its Compose files, decrypts its secrets, pins its images to digests, plans and
+//! applies it, and waits for the rollout.
+//!
+//! [`Client::deploy`] takes all steps after loading. Programs that show the plan first, or that prepare
+//! images in another way, call the steps themselves.
 
 use crate::{
     Client, Error, ErrorKind, Result,
@@ -54,10 +57,10 @@ fn describe_problems(problems: &[ImageProblem]) -> String {
 pub struct Stack {
     /// Its spec, for requests.
     pub spec: StackSpec,
-    /// Content of the files.
+    /// Parsed content of the Compose files.
     pub project: Project,
-    /// Names of the services that are done when their program ends with code 0, although the files do not say
-    /// so.
+    /// Names of the services that are not restarted after exit code 0, because the files were written for
+    /// Docker Compose and set no restart policy.
     pub completing_services: Vec<String>,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
@@ -96,7 +99,7 @@ impl Stack {
         convert::add_file_contents(&project, &mut spec, read_file)
             .map_err(|error| Error::failed(format!("{error:#}")))?;
         let spec = StackSpec::from(&spec);
-        // The controller makes the same check.
+        // The controller validates the spec with this conversion, so an invalid spec fails before it is sent.
         wharf_cluster::model::StackSpec::try_from(spec.clone())
             .map_err(|error| invalid(format!("{error}; nothing was changed")))?;
         Ok(Stack { spec, project, completing_services, warnings })
@@ -131,16 +134,19 @@ impl Client {
         self.check_stack_level(&stack.spec).await?;
         let keys = crate::decryption::Keys::of_stack(&stack.spec.name);
         self.decrypt_stack(&mut stack, &keys).await?;
-        let (missing, unpinned): (Vec<_>, Vec<_>) =
+        let (errors, warnings): (Vec<_>, Vec<_>) =
             self.pin_stack(&mut stack.spec).await?.into_iter().partition(|problem| problem.is_error);
-        if !missing.is_empty() {
-            return Err(ApplyError::MissingImages(missing));
+        if !errors.is_empty() {
+            return Err(ApplyError::MissingImages(errors));
         }
-        unpinned.iter().for_each(|problem| report(Step::Unpinned(problem)));
+        for problem in &warnings {
+            report(Step::Unpinned(problem));
+        }
         self.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
         let plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
         report(Step::Planned(&plan));
         let scope = Scope::for_stack(&stack.spec);
+        // The wait below needs the earlier state, to tell the effects of this change from older ones.
         let before = rollout::record_state(self, &[&stack.spec.name]).await?;
         self.apply_stack(stack.spec, plan.version).await?;
         let mut report = |progress: Progress<'_>| report(Step::Rollout(progress));
@@ -148,7 +154,7 @@ impl Client {
     }
 
     /// Adds the cluster's default registry and the digests to the images of a stack, as
-    /// [`images::pin_images`] does.
+    /// [`images::pin_images`] does. Returns the services whose images could not be pinned.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -157,9 +163,10 @@ impl Client {
         let current = CurrentImages::fetch(self, &spec.name).await?;
         let short_names = images::ShortNames::find(spec);
         images::qualify_images(images::list_images(spec), images::find_default_registry(&registries));
-        let moves = short_names.list_moves(spec, &current, &registries);
-        if !moves.is_empty() {
-            return Ok(moves);
+        // A name without a registry must not silently lead to another registry than the service uses now.
+        let registry_changes = short_names.list_moves(spec, &current, &registries);
+        if !registry_changes.is_empty() {
+            return Ok(registry_changes);
         }
         Ok(images::pin_images(images::list_unpinned(spec), &current, self).await)
     }
@@ -173,6 +180,7 @@ impl Client {
         spec: &StackSpec,
         completing_services: &[String],
     ) -> Result<PlanStackResponse> {
+        // A plan needs only the digests of the project's files, so their contents (the chunks) are not sent.
         let mut sent = spec.clone();
         if let Some(project) = &mut sent.project {
             project.chunks.clear();
@@ -183,9 +191,11 @@ impl Client {
         Ok(plan)
     }
 
-    /// Creates or updates a stack, if it still has the version of its plan. A plan without changes is worth
-    /// applying, too, because controllers of older versions list only the changes of services. Uploads the
-    /// files of its project that the cluster lacks.
+    /// Creates or updates a stack, if it still has the version of its plan. Uploads the files of its project
+    /// that the cluster lacks.
+    ///
+    /// Call this function even if the plan lists no changes, because older controllers list only the changes
+    /// of services.
     ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Conflict`] if the stack has another version.
@@ -223,11 +233,13 @@ impl Client {
     /// If they do not, or the request fails.
     pub async fn check_stack_level(&self, spec: &StackSpec) -> Result<()> {
         let mounts = spec.project.as_ref().map_or(&[][..], |project| &project.mounts);
+        // Mounts for which the Compose file explicitly demands the files of the project.
         let needs_files = mounts.iter().any(|mount| mount.is_chosen && mount.meaning() == Meaning::Project);
         let for_files = needs_files.then_some(Level::SIXTH);
         let for_services = spec.services.values().filter_map(find_service_level).max();
         let for_volumes = spec.volumes.values().filter_map(find_volume_level).max();
-        self.check_level(for_files.max(for_services).max(for_volumes)).await
+        let highest_level = [for_files, for_services, for_volumes].into_iter().flatten().max();
+        self.check_level(highest_level).await
     }
 
     /// Checks that the controllers know the settings of a volume.
@@ -238,6 +250,7 @@ impl Client {
         self.check_level(find_volume_level(spec)).await
     }
 
+    /// Fails if the cluster's feature level is below `needed`. `None` means that every level suffices.
     async fn check_level(&self, needed: Option<Level>) -> Result<()> {
         let Some(needed) = needed else { return Ok(()) };
         let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;

@@ -32,7 +32,9 @@ pub struct Client(Connection);
 
 #[derive(Clone)]
 enum Connection {
+    /// The client connects by itself, and retries calls with other controllers.
     Dialed(Arc<Controllers>),
+    /// The caller has provided the connection; see `Client::over`.
     Given(Transport),
 }
 
@@ -43,8 +45,8 @@ impl From<Arc<Controllers>> for Client {
 }
 
 impl Client {
-    /// Returns a client of the controllers at these addresses (`HOST:PORT`). The first call connects. For
-    /// another timeout or for hooks, convert [`Controllers`].
+    /// Returns a client of the controllers at these addresses (`HOST:PORT`). The first call connects. To set
+    /// another timeout or hooks, create [`Controllers`] and convert it with `From`.
     ///
     /// # Examples
     #[doc = example!("connect")]

@@ -1,7 +1,9 @@
-//! Contexts: the clusters that the user can connect to. The configuration directory has a file for each
-//! context in `contexts/`, and `settings.json` with the current context, and the registry and the login of
-//! each context. `addresses/` has the addresses that each cluster has last reported. Any command may write
-//! them, so they are not part of the settings.
+//! Contexts: the clusters that the user can connect to. They are stored in the configuration directory:
+//!
+//! * `contexts/NAME.json` has the addresses and the credentials of a context.
+//! * `settings.json` has the name of the current context, and the registry and the login of each context.
+//! * `addresses/NAME.json` has the addresses that the cluster has last reported. They are not part of the
+//!   settings, because any command may write them.
 
 use crate::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -31,17 +33,18 @@ pub struct Settings {
     pub logins: BTreeMap<String, SavedLogin>,
 }
 
-/// Origin of a certificate that lasts some hours.
+/// Login through which a context has got a short-lived certificate, which lasts some hours.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedLogin {
-    /// Id in the certificate. The context may have got another certificate since.
+    /// Account id in the certificate that the login has produced. If the context's certificate has another
+    /// id, this login is outdated.
     pub account: String,
-    /// Name of the provider; `None` for a token.
+    /// Name of the identity provider; `None` for a login with a token.
     pub provider: Option<String>,
 }
 
 impl Settings {
-    /// Returns the login from which a context has these credentials.
+    /// Returns the saved login of a context, if `credentials` come from that login.
     pub fn find_login(&self, context: &str, credentials: &Credentials) -> Option<&SavedLogin> {
         self.logins.get(context).filter(|login| login.account == credentials.identity().id)
     }
@@ -184,22 +187,17 @@ impl Contexts {
     /// # Errors
     /// If it does not exist or cannot be removed.
     pub fn remove(&self, name: &str) -> Result<()> {
-        match fs::remove_file(self.path(name)?) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(Error::new(ErrorKind::NotFound, format!("there is no context \"{name}\"")))
-            }
-            other => {
-                other?;
-                if_exists(fs::remove_file(self.reported_path(name)?))?;
-                self.update_settings(|settings| {
-                    settings.registries.remove(name);
-                    settings.logins.remove(name);
-                    if settings.current.as_deref() == Some(name) {
-                        settings.current = None;
-                    }
-                })
-            }
+        if if_exists(fs::remove_file(self.path(name)?))?.is_none() {
+            return Err(Error::new(ErrorKind::NotFound, format!("there is no context \"{name}\"")));
         }
+        if_exists(fs::remove_file(self.reported_path(name)?))?;
+        self.update_settings(|settings| {
+            settings.registries.remove(name);
+            settings.logins.remove(name);
+            if settings.current.as_deref() == Some(name) {
+                settings.current = None;
+            }
+        })
     }
 
     /// Returns the name of the context to use: the given one, the current one, the one named `default`, or

@@ -90,7 +90,7 @@ impl Controllers {
         let mut is_reported = false;
         for delay in retry_delays(RETRY_DELAY) {
             match timeout_at(deadline, self.attempt(&call)).await {
-                Err(_) => break,
+                Err(_timed_out) => break,
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(AttemptError { error, is_retryable: false })) => return Err(error),
                 Ok(Err(AttemptError { error, is_retryable: true })) => last_error = error,
@@ -136,22 +136,23 @@ impl Controllers {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) => status,
         };
-        // A cluster without disk space has responded, so it is not unreachable.
         let is_retryable = is_transient(&status);
         let is_full = status.code() == Code::ResourceExhausted;
         let mut error = Error::from(status);
         if is_retryable {
             self.deprioritize(&connection.address).await;
+            // A cluster without disk space has responded, so it is not reported as unreachable.
             error.kind = if is_full { ErrorKind::Failed } else { ErrorKind::Unreachable };
         }
         Err(AttemptError { error, is_retryable })
     }
 
     async fn refresh_credentials(&self) -> Result<()> {
-        // The lock lets parallel calls share one login.
+        // The lock is held while the hook runs, so that parallel calls do not each start a login.
         let mut connection = self.connection.lock().await;
         if self.hooks.refresh_credentials().await? {
-            // A connection keeps the certificate with which it was opened. Its streams continue.
+            // A connection keeps the certificate with which it was opened, so later calls need a new
+            // connection. Streams that are open on the old connection continue.
             *connection = None;
         }
         Ok(())
@@ -175,10 +176,15 @@ impl Controllers {
     /// on. If another call has connected to a different controller in the meantime, that connection stays
     /// open.
     async fn deprioritize(&self, address: &str) {
-        self.connection.lock().await.take_if(|connection| connection.address == address);
+        let mut current = self.connection.lock().await;
+        if current.as_ref().is_some_and(|connection| connection.address == address) {
+            *current = None;
+        }
+        drop(current);
         self.dialer.demote(address);
     }
 
+    /// Like `deprioritize`, for the controller of the connection in use.
     pub(crate) async fn deprioritize_current(&self) {
         if let Some(connection) = self.connection.lock().await.take() {
             self.dialer.demote(&connection.address);

@@ -21,7 +21,8 @@ use wharf_sops::{DataKey, EncryptedFile, Identity, is_encrypted_value};
 pub struct Keys {
     /// Stack whose key in the cluster is used.
     pub stack: String,
-    /// True to use the separate key for preview deployments of the stack's Git source.
+    /// True to use the separate key for previews: the temporary stacks that are deployed from other branches
+    /// of the stack's Git repository.
     pub previews: bool,
     /// Keys of the user, which are tried first.
     pub identities: Vec<Identity>,
@@ -41,9 +42,10 @@ impl Keys {
     }
 }
 
-/// Returns whether SOPS has encrypted a file.
+/// Returns whether SOPS has encrypted a file, even if the file is damaged.
 #[must_use]
 pub fn is_encrypted(content: &[u8]) -> bool {
+    // `Ok(None)` means a plain file. The file's name does not affect this result, so it is left empty.
     !matches!(EncryptedFile::parse("", content), Ok(None))
 }
 
@@ -57,15 +59,19 @@ fn describe_encrypted_mounts(project: &Project) -> BTreeSet<String> {
         let chunks = entry.chunks.iter().filter_map(|digest| project.chunks.get(digest));
         is_encrypted(&chunks.map(|chunk| &chunk[..]).collect::<Vec<_>>().concat())
     };
-    let loaded = project.listing.iter().flat_map(|listing| &listing.entries);
-    let loaded: BTreeSet<&str> = loaded.map(|entry| entry.path.as_str()).collect();
+    // The listing has the files that were read to load the project, such as Compose files and `.env`.
+    let loaded_entries = project.listing.iter().flat_map(|listing| &listing.entries);
+    let loaded_paths: BTreeSet<&str> = loaded_entries.map(|entry| entry.path.as_str()).collect();
+    // Mounts with `Meaning::Node` are paths of a node, not files of the project.
     let mut warnings = BTreeSet::new();
     for mount in project.mounts.iter().filter(|mount| mount.meaning() != Meaning::Node) {
         let Some(tree) = mount.path.as_ref().and_then(|path| project.trees.get(path)) else { continue };
         for entry in &tree.entries {
-            // A mounted directory can contain the stack's own `.env`, which is decrypted for its real use.
-            let is_decrypted =
-                !entry.path.is_empty() && loaded.contains(join_paths(mount.path(), &entry.path).as_str());
+            // A mounted directory can contain a file that was also loaded, such as the stack's own `.env`.
+            // That file is decrypted for its real use, so it causes no warning. The entry with an empty path
+            // is the mount's source itself, to which this exception does not apply.
+            let is_decrypted = !entry.path.is_empty()
+                && loaded_paths.contains(join_paths(mount.path(), &entry.path).as_str());
             if !is_decrypted && has_encrypted_chunks(entry) {
                 warnings.insert(format!(
                     "{} stays encrypted, because it is mounted; to decrypt it, declare it in secrets, and give it a target",
@@ -170,6 +176,8 @@ impl Client {
         file.decrypt(&key).map_err(|error| create_error(name, error))
     }
 
+    /// Decrypts the data key of a file: with one of the user's keys if possible, otherwise by asking the
+    /// cluster.
     async fn find_data_key(&self, name: &str, file: &EncryptedFile, keys: &Keys) -> Result<DataKey> {
         let unlocked = wharf_sops::unlock(&keys.identities, file.encrypted_keys());
         if let Some(key) = unlocked.map_err(|error| create_error(name, error))? {
@@ -185,6 +193,7 @@ impl Client {
             error.message = create_error(name, &error.message).message;
             error
         })?;
+        // The response has no valid data key if the stack's key does not fit either.
         DataKey::try_from(&response.data_key[..]).map_err(|_| {
             let stack = &keys.stack;
             let flag = if keys.previews { " --previews" } else { "" };

@@ -73,7 +73,8 @@ impl From<Status> for Error {
     }
 }
 
-/// Gives servers the controller's own status, to pass it on.
+/// Lets a server that uses this client pass an error on. Keeps the controller's original status, if there is
+/// one.
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let code = match error.kind {

@@ -119,13 +119,16 @@ async fn limit_time(digest: BoxFuture<'_, Result<String, Unresolved>>) -> Result
     timeout(TIMEOUT, digest).await.map_err(timed_out)?
 }
 
-/// Asks about several images at the same time. Returns the answers by image.
+/// Calls `ask` for each image, with up to `PARALLEL_REQUESTS` calls at the same time. Returns the answers by
+/// image.
 fn ask_all<'a, T: Send + 'a>(
     images: &'a BTreeSet<String>,
     ask: impl Fn(&'a str) -> BoxFuture<'a, T>,
 ) -> BoxFuture<'a, BTreeMap<&'a str, T>> {
-    let ask = |image: &'a String| ask(image).map(move |answer| (image.as_str(), answer)).boxed();
-    let answers: Vec<_> = images.iter().map(ask).collect();
+    let mut answers = Vec::new();
+    for image in images {
+        answers.push(ask(image.as_str()).map(move |answer| (image.as_str(), answer)).boxed());
+    }
     stream::iter(answers).buffer_unordered(PARALLEL_REQUESTS).collect().boxed()
 }
 
@@ -137,7 +140,8 @@ pub struct Image<'a> {
     pub container: &'a mut ContainerSpec,
 }
 
-/// Returns the images of a stack. A command in the container of another service has none.
+/// Returns the images of a stack. A service with `exec_in` runs its command in the container of another
+/// service, so it has no image.
 pub fn list_images(spec: &mut StackSpec) -> Vec<Image<'_>> {
     let images = spec.services.iter_mut().filter_map(|(service, spec)| {
         Some(Image { service, container: spec.template.as_mut()?.container.as_mut()? })
@@ -177,6 +181,7 @@ impl CurrentImages {
             Err(error) if error.kind == ErrorKind::NotFound => Vec::new(),
             services => services?,
         };
+        // The full name of a service is `STACK/SERVICE`.
         let find_image =
             |service: &Service| Some((service.name.split_once('/')?.1.to_owned(), service_image(service)));
         Ok(CurrentImages(services.iter().filter_map(find_image).collect()))
@@ -214,8 +219,8 @@ pub struct PreferredRegistry<'a> {
 }
 
 impl PreferredRegistry<'_> {
-    /// Returns the name of an image in this registry, unless the name has a registry or this is the default
-    /// one.
+    /// Returns `image` prefixed with this registry: `web:1` becomes `HOST/web:1`. Returns `None` if the name
+    /// is empty or already has a registry, or if this registry is the default registry anyway.
     pub fn name_image(&self, image: &str) -> Option<String> {
         let is_short = !image.is_empty() && explicit_registry(image).is_none();
         (is_short && self.host != self.default_registry).then(|| format!("{}/{image}", self.host))
@@ -224,9 +229,9 @@ impl PreferredRegistry<'_> {
     /// Adds this registry to unqualified image names, if it has the image, or the stack already uses the
     /// image from there.
     ///
-    /// Returns the services for which this registry does not answer. Falling back to the default registry
-    /// could select a stranger's image of the same name, so it is an error unless the service already uses
-    /// that image.
+    /// Returns the services for which this registry does not answer. Their names stay unqualified, and so
+    /// lead to the default registry, where a stranger may have an image of the same name. Such a problem is
+    /// therefore an error, unless the service already uses that image from the default registry.
     pub async fn apply(
         &self,
         images: Vec<Image<'_>>,
@@ -245,6 +250,7 @@ impl PreferredRegistry<'_> {
         for Image { service, container } in images {
             let Some(image) = self.name_image(&container.image) else { continue };
             match answers.get(image.as_str()) {
+                // `None` means that the image is known to be in this registry, so there was no request.
                 None | Some(Ok(true)) => container.image = image,
                 Some(Ok(false)) => {}
                 Some(Err(cause)) => {
@@ -319,7 +325,8 @@ impl ShortNames {
     }
 }
 
-/// Returns the name of an image as it is written without its registry.
+/// Returns the name of an image without its registry: `ghcr.io/org/web:1` becomes `org/web:1`, and
+/// `docker.io/library/nginx` becomes `nginx`.
 fn strip_registry(image: &str) -> &str {
     let path = explicit_registry(image).and_then(|host| image.get(host.len() + 1..)).unwrap_or(image);
     if image_registry(image) == DOCKER_HUB { path.strip_prefix("library/").unwrap_or(path) } else { path }
@@ -341,11 +348,11 @@ pub async fn pin_images(
         match digests.get(image.as_str()) {
             Some(Ok(digest)) => container.image = format!("{image}@{digest}"),
             Some(Err(cause)) => {
-                let kept = current.find(service, &image);
-                container.image.clone_from(kept.unwrap_or(&image));
+                let current_pinned_image = current.find(service, &image);
+                container.image.clone_from(current_pinned_image.unwrap_or(&image));
                 // With pull_policy: never, the image only needs to exist on the nodes.
                 let is_error = cause.is_final()
-                    && kept.is_none()
+                    && current_pinned_image.is_none()
                     && container.pull_policy != PullPolicy::Never.keyword();
                 let service = service.to_owned();
                 let cause = cause.clone();
@@ -353,7 +360,7 @@ pub async fn pin_images(
                     service,
                     image,
                     cause,
-                    keeps_current: kept.is_some(),
+                    keeps_current: current_pinned_image.is_some(),
                     is_error,
                 });
             }

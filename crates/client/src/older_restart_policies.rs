@@ -13,8 +13,11 @@ use wharf_cluster::{
 use wharf_proto::v1::{GetRequest, Kind, Service, ServiceSpec, StackSpec};
 
 impl Client {
-    /// Lets existing services keep restarting after exit code 0, if `deploy` has only Wharf's own keys. Call
-    /// it before [`Client::plan_stack`]. For `completing_services`, see [`Stack`](crate::apply::Stack).
+    /// Changes `spec` so that existing services keep the restart policy `any` (see the module's comment).
+    /// Call it before [`Client::plan_stack`].
+    ///
+    /// `completing_services` are the services that have the default policy `on-failure`. There are none if
+    /// the file is a Swarm file. See also [`Stack`](crate::apply::Stack).
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -38,6 +41,7 @@ impl Client {
     }
 }
 
+/// Returns whether a service uses one of the keys that Wharf adds to `deploy`.
 fn has_wharf_keys(service: &ServiceSpec) -> bool {
     let placement = service.template.as_ref().and_then(|template| template.placement.as_ref());
     service.scale.is_some()
@@ -50,18 +54,21 @@ fn has_wharf_keys(service: &ServiceSpec) -> bool {
         })
 }
 
+/// Gives a service in `spec` the policy `any`, if the `existing` service has this policy, and the file sets
+/// none.
 fn keep_policy(spec: &mut StackSpec, completing_services: &[String], existing: Service) {
     let Some((_, name)) = existing.name.split_once('/') else { return };
-    let Some(policy) = existing.spec.and_then(|spec| spec.template?.restart) else { return };
-    // A service that always restarts would never complete for the services that wait for it.
+    let Some(existing_policy) = existing.spec.and_then(|spec| spec.template?.restart) else { return };
+    // If other services wait for this one to complete, it gets the new policy, because a service that always
+    // restarts never completes.
     let mut dependencies = spec.services.values().filter_map(|service| service.depends_on.get(name));
     let is_awaited = dependencies.any(|dependency| dependency.condition == Condition::Completed.keyword());
-    let has_default = completing_services.iter().any(|completing| completing == name);
-    if !has_default || is_awaited || policy.condition != RestartCondition::Any.keyword() {
+    let has_default_policy = completing_services.iter().any(|completing| completing == name);
+    if !has_default_policy || is_awaited || existing_policy.condition != RestartCondition::Any.keyword() {
         return;
     }
     let service = spec.services.get_mut(name);
     if let Some(restart) = service.and_then(|service| service.template.as_mut()?.restart.as_mut()) {
-        restart.condition = policy.condition;
+        restart.condition = existing_policy.condition;
     }
 }

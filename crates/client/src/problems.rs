@@ -61,35 +61,42 @@ pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
 /// Derives the list of problems from the cluster's objects, and notes why it is incomplete.
 async fn derive_problems(client: &Client, stack: &str, fallback: Fallback) -> Result<Problems> {
     let stale = fallback == Fallback::NoLeader;
-    let select = |kind| GetRequest { stale, ..list_request(kind) };
-    let controllers: Vec<Controller> = client.list(&select(Kind::Controller)).await?;
-    let mut problems =
-        select_problems(&list_at_once(&find_problems(client, select).await?), &Rights::ADMIN, stack);
-    if !stale {
-        problems.extend(select_problems(&find_controller_problems(&controllers), &Rights::ADMIN, stack));
-    } else if controllers.iter().all(|controller| controller.role != "leader") {
-        problems.insert(0, describe_lost_leader());
-    }
-    let incomplete = if stale {
-        "no leader has answered, so this is what one controller last knew"
-    } else {
-        "the controllers are too old to check routes, certificates and disks"
+    let request_for = |kind| GetRequest { stale, ..list_request(kind) };
+    let controllers: Vec<Controller> = client.list(&request_for(Kind::Controller)).await?;
+    // `list_at_once` sorts the problems, and links each to its cause.
+    let all_problems = list_at_once(&find_problems(client, request_for).await?);
+    // The controllers return only objects that the caller may read. So this step uses the rights of an admin,
+    // and only filters by stack.
+    let mut problems = select_problems(&all_problems, &Rights::ADMIN, stack);
+    let incomplete = match fallback {
+        Fallback::OldControllers => {
+            problems.extend(select_problems(&find_controller_problems(&controllers), &Rights::ADMIN, stack));
+            "the controllers are too old to check routes, certificates and disks"
+        }
+        Fallback::NoLeader => {
+            if controllers.iter().all(|controller| controller.role != "leader") {
+                problems.insert(0, describe_lost_leader());
+            }
+            "no leader has answered, so this is what one controller last knew"
+        }
     };
     Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
 }
 
-/// Returns the problems of nodes, services and backups.
-async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> Result<Vec<Problem>> {
-    let nodes: Vec<Node> = client.list(&select(Kind::Node)).await?;
-    let volumes: Vec<Volume> = client.list(&select(Kind::Volume)).await?;
-    let services: Vec<Service> = client.list(&select(Kind::Service)).await?;
-    let events: Vec<Event> = client.list(&select(Kind::Event)).await?;
+/// Returns the problems of nodes, services and backups. `request_for` creates the request for all objects of
+/// a kind.
+async fn find_problems(client: &Client, request_for: impl Fn(Kind) -> GetRequest) -> Result<Vec<Problem>> {
+    let nodes: Vec<Node> = client.list(&request_for(Kind::Node)).await?;
+    let volumes: Vec<Volume> = client.list(&request_for(Kind::Volume)).await?;
+    let services: Vec<Service> = client.list(&request_for(Kind::Service)).await?;
+    let events: Vec<Event> = client.list(&request_for(Kind::Event)).await?;
     let now = Timestamp(to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()));
+    // Not all tasks of the cluster are read: only those of one-off containers (`wharf run`) and of suspects.
     let mut tasks: Vec<Task> =
-        client.list(&GetRequest { stack: RUN_STACK.to_owned(), ..select(Kind::Task) }).await?;
+        client.list(&GetRequest { stack: RUN_STACK.to_owned(), ..request_for(Kind::Task) }).await?;
     for suspect in select_suspects(&services, &events, now).into_iter().take(MAX_SUSPECTS) {
         match client
-            .list::<Task>(&GetRequest { service: suspect.name.clone(), all: true, ..select(Kind::Task) })
+            .list::<Task>(&GetRequest { service: suspect.name.clone(), all: true, ..request_for(Kind::Task) })
             .await
         {
             // The service can have been removed in the meantime.
@@ -97,19 +104,23 @@ async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> 
             listed => tasks.extend(listed?),
         }
     }
+    // Sorted tasks allow a binary search for the tasks of each service.
     tasks.sort_by(|one, other| one.service.cmp(&other.service));
-    let judge = |service: &Service| {
+    // Routes and backup schedules are not examined here.
+    let has_route = false;
+    let is_backup_overdue = false;
+    let find_problem_of_service = |service: &Service| {
         let start = tasks.partition_point(|task| task.service < service.name);
         let end = tasks.partition_point(|task| task.service <= service.name);
         let service_tasks = &tasks[start..end];
         find_service_problem(service, service_tasks, now)
-            .or_else(|| find_ended_server(service, service_tasks, false))
+            .or_else(|| find_ended_server(service, service_tasks, has_route))
     };
-    let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, false, now));
+    let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, is_backup_overdue, now));
     Ok(nodes
         .iter()
         .filter_map(find_node_problem)
-        .chain(services.iter().filter_map(judge))
+        .chain(services.iter().filter_map(find_problem_of_service))
         .chain(of_volumes)
         .collect())
 }

@@ -87,6 +87,8 @@ impl Scope {
         Scope::Stack { name: spec.name.clone(), services }
     }
 
+    /// Returns the request that lists the services or the tasks of the scope. `all` includes tasks that have
+    /// ended.
     fn request(&self, kind: Kind) -> GetRequest {
         match (self, kind) {
             (Scope::Stack { name, .. }, _) => {
@@ -116,9 +118,10 @@ impl Scope {
 /// State of stacks before a change, to ignore earlier rollouts and failures.
 #[derive(Debug, Default)]
 pub struct StateBeforeChange {
-    /// Time at which the last rollout of each service entered its state.
+    /// Time at which the last rollout of each service entered its state. A rollout that later has the same
+    /// time is the old one, and was not caused by the change.
     rollouts: BTreeMap<String, u64>,
-    /// Number of the last run of each job with a schedule.
+    /// Number of the last run of each job that runs by a schedule or on request.
     runs: BTreeMap<String, u64>,
     /// IDs of tasks that had ended.
     ended: BTreeSet<String>,
@@ -144,7 +147,9 @@ pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBefor
     let mut before = StateBeforeChange::default();
     for stack in BTreeSet::from_iter(stacks.to_vec()) {
         for service in list_stack_services(client, stack).await? {
-            before.runs.extend(service.runs.last().map(|run| (service.name.clone(), run.number)));
+            if let Some(run) = service.runs.last() {
+                before.runs.insert(service.name.clone(), run.number);
+            }
             if let Some(rollout) = service.rollout {
                 before.rollouts.insert(service.name, rollout.since);
             }
@@ -198,8 +203,8 @@ struct RolloutWatcher<'a> {
     services: BTreeMap<String, Service>,
     /// Tasks of the scope by ID.
     tasks: BTreeMap<String, Task>,
-    /// Last failed task of each service that has been removed since. A rollback removes the task of a
-    /// migration.
+    /// For each service, the last failed task that the cluster has removed during the wait. It is kept for
+    /// the error, because a rollback can remove the task that has caused it, such as a database migration.
     removed_failures: BTreeMap<String, Task>,
     monitor: TaskMonitor,
     /// Names of the services that have failed.
@@ -207,6 +212,8 @@ struct RolloutWatcher<'a> {
 }
 
 impl RolloutWatcher<'_> {
+    /// Applies the updates of both watches, and checks the services after each batch, until they are done or
+    /// one has failed.
     async fn run(&mut self, client: &Client, report: Report<'_>) -> Result<(), ApplyError> {
         let watch = |kind| {
             let updates = Watch::new(client, self.scope.request(kind)).updates();
@@ -225,18 +232,17 @@ impl RolloutWatcher<'_> {
             // The streams of updates do not end, so this is not reached.
             let Some(batch) = next else { return Ok(()) };
             for (kind, update) in batch {
-                let update = update?;
-                if let Update::Removed(Object { object: Some(object::Object::Service(service)) }) = &update {
-                    report(Progress::Removed(&service.name));
-                    self.handle_removal(client, service).await?;
-                } else if self.apply(update) {
-                    if kind == Kind::Service {
-                        services_listed = true;
-                    } else {
-                        tasks_listed = true;
+                match update? {
+                    Update::Listed if kind == Kind::Service => services_listed = true,
+                    Update::Listed => tasks_listed = true,
+                    Update::Removed(Object { object: Some(object::Object::Service(service)) }) => {
+                        report(Progress::Removed(&service.name));
+                        self.handle_removal(client, &service).await?;
                     }
+                    other => self.apply(other),
                 }
             }
+            // Before both initial lists are complete, a check would judge by incomplete data.
             if services_listed && tasks_listed && self.check(report)? {
                 return Ok(());
             }
@@ -250,6 +256,7 @@ impl RolloutWatcher<'_> {
             .services
             .values()
             .filter(|service| count_reached(service) < service.desired || has_canary(service));
+        // The canary's tasks run, but it has neither been promoted nor rolled back.
         let awaits_verdict = |service: &Service| service.up_to_date > 0 && has_canary(service);
         // Blame the canaries if all other incomplete services only wait for their dependencies.
         let is_undecided = incomplete.clone().any(awaits_verdict)
@@ -268,20 +275,19 @@ impl RolloutWatcher<'_> {
         if !self.scope.expected_services().contains(&removed.name) {
             return Ok(());
         }
-        // The watch may deliver the removal before the rollback that has caused it.
+        // The watch may deliver the removal before the rollback that has caused it, so the services are read
+        // anew.
         let current = list_stack_services(client, &removed.stack).await?;
-        let mut followed = current.iter().filter(|service| self.services.contains_key(&service.name));
-        if followed.any(|service| self.find_automatic_rollback(service).is_some()) {
+        let mut watched = current.iter().filter(|service| self.services.contains_key(&service.name));
+        if watched.any(|service| self.find_automatic_rollback(service).is_some()) {
             return Ok(());
         }
         Err(self.create_error(format!("service {} was removed in the meantime", removed.name), false))
     }
 
-    /// Applies an update other than the removal of a service. Returns whether it marks the end of the initial
-    /// list.
-    fn apply(&mut self, update: Update) -> bool {
+    /// Stores a new or changed service or task, or forgets a removed task.
+    fn apply(&mut self, update: Update) {
         match update {
-            Update::Listed => return true,
             Update::Set(Object { object: Some(object::Object::Service(service)) }) => {
                 self.services.insert(service.name.clone(), *service);
             }
@@ -290,16 +296,21 @@ impl RolloutWatcher<'_> {
                 self.tasks.insert(task.id.clone(), task);
             }
             Update::Removed(Object { object: Some(object::Object::Task(task)) }) => {
-                let failed =
-                    self.tasks.remove(&task.id).filter(|task| task.state() == Some(TaskState::Failed));
-                self.removed_failures.extend(failed.map(|task| (task.service.clone(), task)));
+                if let Some(removed) = self.tasks.remove(&task.id)
+                    && removed.state() == Some(TaskState::Failed)
+                {
+                    self.removed_failures.insert(removed.service.clone(), removed);
+                }
             }
-            Update::Set(_) | Update::Removed(_) => {}
+            Update::Listed | Update::Set(_) | Update::Removed(_) => {}
         }
-        false
     }
 
-    /// Reports the status of all services. Returns whether all have reached their desired state.
+    /// Reports the status of all services. Returns:
+    ///
+    /// * `Ok(true)` if all services have reached their desired state,
+    /// * an error if a service has failed, and no automatic rollback is in progress,
+    /// * `Ok(false)` otherwise, to keep waiting.
     fn check(&mut self, report: Report<'_>) -> Result<bool, ApplyError> {
         let mut by_service: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
         for task in self.tasks.values() {
@@ -307,40 +318,28 @@ impl RolloutWatcher<'_> {
         }
         let mut is_done = self.scope.expected_services().iter().all(|name| self.services.contains_key(name));
         let mut rollouts = self.services.values().filter_map(|service| service.rollout.as_ref());
-        let awaits_promotion = rollouts.any(|rollout| rollout.awaits_promotion);
+        let any_canary_awaits_promotion = rollouts.any(|rollout| rollout.awaits_promotion);
         let mut failures = Vec::new();
         for service in self.services.values() {
             let tasks = by_service.remove(service.name.as_str()).unwrap_or_default();
             let service = self.without_old_rollout(service);
+            // `has_runs` means a job that runs by a schedule or on request.
             let mut status = if service.has_runs() && !service.removing {
-                scheduled_job_status(&service, self.before.runs.get(&service.name).copied().unwrap_or(0))
+                let last_run_before_change = self.before.runs.get(&service.name).copied().unwrap_or(0);
+                scheduled_job_status(&service, last_run_before_change)
             } else {
                 service_status(&service, &tasks, |task| self.before.ended.contains(&task.id))
             };
             // `monitor_time` is `None` for jobs, and for updates that the cluster monitors itself.
             if let (ServiceStatus::Done, Some(period)) = (&status, monitor_time(&service)) {
-                let running: Vec<&Task> =
-                    tasks.into_iter().filter(|task| task.state() == Some(TaskState::Running)).collect();
-                let is_known_to_work = |task: &Task| {
-                    self.monitor.has_passed_health_check(&service, task)
-                        || self.before.running.contains(&task.id)
-                };
-                let monitored: Vec<&Task> =
-                    running.iter().copied().filter(|task| !is_known_to_work(task)).collect();
-                if self.monitor.is_monitoring(monitored.into_iter(), period) {
-                    let period = humantime::format_duration(period);
-                    status = ServiceStatus::Pending(format!("monitoring new tasks for {period}"));
-                } else if running.len() < service.up_to_date as usize {
-                    // Services and tasks are watched separately: a task that has just failed may still be
-                    // counted.
-                    status = ServiceStatus::Pending(String::new());
-                }
+                status = monitor_new_tasks(&mut self.monitor, self.before, &service, &tasks, period);
             }
             report(Progress::Status(&service, &status));
             match status {
                 ServiceStatus::Done => {}
-                // It may depend on a service that only a user can promote.
-                ServiceStatus::Pending(_) if awaits_promotion && !service.waiting.is_empty() => {}
+                // This service waits for a dependency, which may be the canary that only a user can promote.
+                // So it does not prolong the wait.
+                ServiceStatus::Pending(_) if any_canary_awaits_promotion && !service.waiting.is_empty() => {}
                 ServiceStatus::Pending(_) => is_done = false,
                 ServiceStatus::Failed(reason) => {
                     failures.push(format!("service {}: {reason}", service.name));
@@ -363,6 +362,7 @@ impl RolloutWatcher<'_> {
         self.services.values().filter_map(|service| self.find_automatic_rollback(service))
     }
 
+    /// Returns the state of a service's rollback, if the cluster has begun it by itself since the change.
     fn find_automatic_rollback(&self, service: &Service) -> Option<RolloutState> {
         let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
         let is_new = self.before.rollouts.get(&service.name) != Some(&rollout.since);
@@ -373,12 +373,15 @@ impl RolloutWatcher<'_> {
     /// that has ended counts as a completed update.
     fn without_old_rollout(&self, service: &Service) -> Service {
         let mut service = service.clone();
-        let previous = self.before.rollouts.get(&service.name).copied();
+        let time_before_change = self.before.rollouts.get(&service.name).copied();
         service.rollout = service.rollout.filter(|rollout| {
-            rollout.state() == Some(RolloutState::Updating) || Some(rollout.since) != previous
+            let has_changed = Some(rollout.since) != time_before_change;
+            rollout.state() == Some(RolloutState::Updating) || has_changed
         });
-        let is_requested_end = |state| self.before.is_rollback && state == Some(RolloutState::RolledBack);
-        if let Some(rollout) = service.rollout.as_mut().filter(|rollout| is_requested_end(rollout.state())) {
+        if self.before.is_rollback
+            && let Some(rollout) = &mut service.rollout
+            && rollout.state() == Some(RolloutState::RolledBack)
+        {
             rollout.state = RolloutState::Completed.to_string();
         }
         service
@@ -387,7 +390,7 @@ impl RolloutWatcher<'_> {
     fn create_error(&self, message: String, is_timeout: bool) -> ApplyError {
         let mut services = self.services.clone();
         // Services and tasks are watched separately, so a service may still count the task whose failure has
-        // ended the wait.
+        // ended the wait. Its count is therefore limited to the tasks that have not ended.
         for service in services.values_mut().filter(|service| self.failed_services.contains(&service.name)) {
             let live = self.tasks.values().filter(|task| task.service == service.name && !is_final(task));
             service.running = service.running.min(u32::try_from(live.count()).unwrap_or(u32::MAX));
@@ -405,29 +408,31 @@ impl RolloutWatcher<'_> {
 
     /// Returns the latest failed task of each failed service.
     fn latest_failed_tasks(&self) -> Vec<Task> {
-        let latest = |name: &String| {
-            // A task that has not started has no log to show. If its program ended at once, only its exit may
-            // be known.
-            let has_started = |task: &&Task| task.started.is_some() || task.exit_code.is_some();
-            let known = self.tasks.values().chain(self.removed_failures.values());
-            let tasks = known.filter(|task| task.service == *name).filter(has_started);
-            let is_exhausted = |task: &Task| {
-                self.services.get(name).is_some_and(|service| service.given_up.contains(&task.id))
-            };
-            // A task that had ended before the change only matters if it used up the restart attempts.
-            let failed = tasks.filter(|task| {
-                let is_new = !self.before.ended.contains(&task.id) || is_exhausted(task);
-                is_new && matches!(task.state(), Some(TaskState::Failed | TaskState::Complete))
-            });
-            failed.max_by_key(|task| task.since)
+        self.failed_services.iter().filter_map(|name| self.find_latest_failed_task(name)).cloned().collect()
+    }
+
+    /// Returns the task of a failed service whose log is most likely to show the cause.
+    fn find_latest_failed_task(&self, service_name: &str) -> Option<&Task> {
+        // A task that has not started has no log to show. If its program ended at once, only its exit may be
+        // known.
+        let has_started = |task: &&Task| task.started.is_some() || task.exit_code.is_some();
+        let known = self.tasks.values().chain(self.removed_failures.values());
+        let started = known.filter(|task| task.service == service_name).filter(has_started);
+        let has_no_restarts_left = |task: &Task| {
+            self.services.get(service_name).is_some_and(|service| service.given_up.contains(&task.id))
         };
-        self.failed_services.iter().filter_map(latest).cloned().collect()
+        let failed = started.filter(|task| {
+            // A task that had ended before the change only matters if it used up the restart attempts.
+            let is_relevant = !self.before.ended.contains(&task.id) || has_no_restarts_left(task);
+            is_relevant && matches!(task.state(), Some(TaskState::Failed | TaskState::Complete))
+        });
+        failed.max_by_key(|task| task.since)
     }
 
     /// Adds the different reasons why tasks do not run to a message, each with the name of one affected task.
     /// Reasons that the message contains already are left out.
     fn add_task_reasons(&self, message: &str) -> String {
-        let mut found: BTreeMap<&str, &Task> = BTreeMap::new();
+        let mut task_by_reason: BTreeMap<&str, &Task> = BTreeMap::new();
         let has_reason = |task: &&Task| {
             !message.contains(&task.message)
                 && !self.before.ended.contains(&task.id)
@@ -444,9 +449,9 @@ impl RolloutWatcher<'_> {
                 )
         };
         for task in self.tasks.values().filter(has_reason) {
-            found.entry(&task.message).or_insert(task);
+            task_by_reason.entry(&task.message).or_insert(task);
         }
-        let lines = found.iter().take(MAX_REASONS);
+        let lines = task_by_reason.iter().take(MAX_REASONS);
         let lines: String = lines
             .map(|(reason, task)| format!("\n  {} {}: {reason}", task.name, describe_state(task)))
             .collect();
@@ -454,7 +459,33 @@ impl RolloutWatcher<'_> {
     }
 }
 
-/// Describes the state of a task in a sentence about it.
+/// Returns the status of a service whose tasks all run. It is pending until its new tasks have stayed up for
+/// the monitoring `period`.
+fn monitor_new_tasks(
+    monitor: &mut TaskMonitor,
+    before: &StateBeforeChange,
+    service: &Service,
+    tasks: &[&Task],
+    period: Duration,
+) -> ServiceStatus {
+    let running: Vec<&Task> =
+        tasks.iter().copied().filter(|task| task.state() == Some(TaskState::Running)).collect();
+    let is_known_to_work =
+        |task: &Task| monitor.has_passed_health_check(service, task) || before.running.contains(&task.id);
+    let monitored: Vec<&Task> = running.iter().copied().filter(|task| !is_known_to_work(task)).collect();
+    if monitor.is_monitoring(monitored.into_iter(), period) {
+        let period = humantime::format_duration(period);
+        ServiceStatus::Pending(format!("monitoring new tasks for {period}"))
+    } else if running.len() < service.up_to_date as usize {
+        // Services and tasks are watched separately, so the service may still count a task that has just
+        // failed.
+        ServiceStatus::Pending(String::new())
+    } else {
+        ServiceStatus::Done
+    }
+}
+
+/// Describes the state of a task in a sentence about it: `failed`, or `is pending`.
 fn describe_state(task: &Task) -> String {
     match task.state() {
         Some(TaskState::Failed | TaskState::Rejected) => task.state.clone(),

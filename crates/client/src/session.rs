@@ -59,6 +59,8 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub async fn open_session(&self, interaction: Interaction, queue: usize) -> Result<Session> {
+        // True while a request waits for its response, so it is still true if the timeout interrupts that
+        // wait.
         let is_unanswered = &AtomicBool::new(false);
         let start = |mut api: Api| {
             let (sender, queue) = mpsc::channel(queue.max(1));
@@ -72,7 +74,8 @@ impl Client {
             }
         };
         self.call(start).await.map_err(|mut error| {
-            // A controller waits longer for a task to start than the usual timeout allows.
+            // A controller delays its response until the task has started, which can take longer than the
+            // timeout. So the error names this possible cause.
             if is_unanswered.load(Ordering::Relaxed) {
                 error.message += "; it may be waiting for the task to start, see: wharf get tasks";
             }

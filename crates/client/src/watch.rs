@@ -72,14 +72,17 @@ impl Subscription {
         };
         let status = match stream.message().await {
             Ok(Some(response)) => {
+                // The bookmark ends the initial list. The stream works, so the backoff is reset.
                 if response.change() == Change::Bookmark {
                     self.delays = retry_delays(RETRY_DELAY);
                 }
                 return Ok(Message::Received(response));
             }
-            ended => ended.err(),
+            Ok(None) => None,
+            Err(status) => Some(status),
         };
         self.stream = None;
+        // The controller has closed the stream or has failed, so the next stream prefers another controller.
         if status.as_ref().is_none_or(is_transient) {
             self.client.deprioritize_current().await;
         }

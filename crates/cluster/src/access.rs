@@ -1,18 +1,18 @@
 //! Decides what a user may do. The leader calls these functions before it proposes a command, so a corrected
-//! rule needs no feature level. The exception is in `authors`.
+//! rule needs no feature level. Only the checks in `authors` also run in the state machine.
 //!
-//! * `grants`: roles and patterns as text; `rights`: the roles of a caller; `actions`: the role that each
-//!   action needs
-//! * `forward_auth`: the services that decide who may pass a route
+//! * `grants`: roles and stack patterns as text; `rights`: the roles of a caller; `actions`: the role that
+//!   each action needs
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that
 //!   admins have made
-//! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and
+//! * `commands`: checks that several commands share; `objects`: checks of volumes, networks, secrets and
 //!   configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
-//! * `images`: who may write an image; `pulls`: what nodes get from each other; `routes`: who may use a host
-//!   name
+//! * `images`: who may write an image; `pulls`: which images a node may get from other nodes
+//! * `routes`: who may use a host name; `forward_auth`: protects the services that authenticate the requests
+//!   of routes
 //! * `connections`: who may make a controller call a server
-//! * `authors`: what happens later without a caller stays within the rights of whoever wrote the spec
+//! * `authors`: keeps later actions, which have no caller, within the rights of the user who wrote the spec
 //! * `quotas`: limits and usage
 
 mod actions;

@@ -1,4 +1,5 @@
-//! Builds entries of the audit log. They describe what a client asks for by names, and never by values.
+//! Builds entries of the audit log. An entry names the objects of a client's request, but never contains
+//! their values, such as the content of a secret.
 
 use crate::{
     access::{Subject, find_owner, find_service_owner},
@@ -48,7 +49,8 @@ impl AuditEntry {
         AuditEntry::for_object(state, action, name, Subject::Volume(name))
     }
 
-    /// Combines the entries of several objects.
+    /// Combines the entries of several objects into one, whose object, detail and stack are lists with
+    /// commas. Each stack is listed once.
     pub fn merge(action: &str, mut parts: impl Iterator<Item = AuditEntry>) -> Self {
         let mut merged = AuditEntry { action: action.to_owned(), ..parts.next().unwrap_or_default() };
         for part in parts {
@@ -67,7 +69,8 @@ impl AuditEntry {
         AuditEntry { stack: stack.to_owned(), ..self }
     }
 
-    /// Gives the entry of a new object the stack that its labels name.
+    /// Sets the stack of an entry that has none, because its object does not exist yet. The stack is derived
+    /// from the new object's name and labels.
     pub(crate) fn or_labelled(self, name: &str, labels: &BTreeMap<String, String>) -> Self {
         if self.stack.is_empty() { self.in_stack(find_owner(name, None, labels)) } else { self }
     }
@@ -87,7 +90,10 @@ impl AuditEntry {
 
 fn append(list: &mut String, separator: &str, item: &str) {
     if !item.is_empty() {
-        list.extend([if list.is_empty() { "" } else { separator }, item]);
+        if !list.is_empty() {
+            list.push_str(separator);
+        }
+        list.push_str(item);
     }
 }
 

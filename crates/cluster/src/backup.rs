@@ -67,8 +67,10 @@ pub fn find_due_backups(state: &State, now: Timestamp) -> Vec<DueBackup> {
     backups
 }
 
+/// Returns the time in the schedule for which a volume needs a backup now, if there is one.
 fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Timestamp> {
     let schedule = state.active_backup_policy(volume)?.schedule.as_ref()?;
+    // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
     let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
     if !has_data(volume) || is_busy {
         return None;
@@ -76,11 +78,13 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
     volume.backups.find_due_time(schedule, now)
 }
 
+/// Returns whether a task has used the volume on one of its nodes, so that it may have data.
 fn has_data(volume: &Volume) -> bool {
     volume.nodes.keys().any(|node| !volume.unused_on.contains(node))
 }
 
-/// Returns the command that brings back a volume without a node, if it may have a backup.
+/// Returns advice with the command that restores a volume whose node is lost. Returns `None` if the volume
+/// cannot have a backup.
 #[must_use]
 pub fn advise_restore(volume: &Volume) -> Option<String> {
     let name = &volume.name;
@@ -88,7 +92,8 @@ pub fn advise_restore(volume: &Volume) -> Option<String> {
         .then(|| format!("to restore it: wharf volume restore {name} --backup latest --node NODE"))
 }
 
-/// Returns the nodes that have restic for certain, because their volumes have backups.
+/// Returns the nodes that certainly have the backup program restic, because one of their volumes has a
+/// backup.
 #[must_use]
 pub fn list_nodes_with_restic(state: &State) -> BTreeSet<NodeId> {
     let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
@@ -114,7 +119,8 @@ impl Volume {
         self.list_repositories().any(|known| known == location.trim_end_matches('/'))
     }
 
-    /// Remembers that a repository has got a backup of the volume.
+    /// Remembers that a repository has got a backup of the volume. It becomes the first in the list, and the
+    /// least recently used one is forgotten if the list is full.
     pub(crate) fn add_repository(&mut self, location: &str) {
         let location = location.trim_end_matches('/');
         let others = self.list_repositories().filter(|known| *known != location);
@@ -131,12 +137,15 @@ impl BackupHistory {
         if waits_for_retry || self.paused {
             return None;
         }
-        // The leader that accepted the schedule has checked it.
+        // The schedule was validated when it was accepted, so parsing is not expected to fail. The result is
+        // its last time after `handled_until`.
         Timetable::parse(schedule).ok()?.find_last(self.handled_until, now)
     }
 
-    /// Adds the result of a backup. `due` is its time in the schedule, or `None` if a user has started it.
+    /// Adds the result of a backup. `due` is its time in the schedule, or `None` if a user has started it. A
+    /// time in the schedule counts as handled after a success, or after `MAX_ATTEMPTS` failures.
     pub(crate) fn record(&mut self, due: Option<Timestamp>, result: BackupResult) {
+        // Only a successful backup has an id.
         let is_good = result.id.is_some();
         if let Some(due) = due.filter(|due| *due > self.handled_until) {
             self.attempts += 1;

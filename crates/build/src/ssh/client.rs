@@ -28,7 +28,8 @@ pub struct LocalSshAgents(BTreeMap<String, SshAgent>);
 /// SSH agent on this machine.
 struct SshAgent {
     socket: PathBuf,
-    /// Agent that was started for the keys of an option. It ends when this value is dropped.
+    /// The `ssh-agent` process that was started because the `--ssh` option lists key files. It ends when this
+    /// value is dropped. `None` if the option refers to an SSH agent that was already running.
     _process: Option<KeySshAgent>,
 }
 
@@ -48,21 +49,21 @@ impl LocalSshAgents {
         let mut agents = BTreeMap::new();
         for option in options {
             let (id, paths) = parse_option(option);
-            let add_option = |error: anyhow::Error| anyhow!("--ssh {option}: {error:#}");
+            let prefix_with_option = |error: anyhow::Error| anyhow!("--ssh {option}: {error:#}");
             let agent = match (paths.as_slice(), default_socket) {
                 ([], Some(socket)) => SshAgent { socket: socket.to_owned(), _process: None },
                 ([], None) => {
                     let message = "no SSH agent is running, because SSH_AUTH_SOCK is not set; start ssh-agent, or add \
                                    a key, such as --ssh default=$HOME/.ssh/id_ed25519";
-                    return Err(add_option(anyhow!(message)));
+                    return Err(prefix_with_option(anyhow!(message)));
                 }
-                ([path], _) if is_socket(path).map_err(&add_option)? => {
+                ([path], _) if is_socket(path).map_err(&prefix_with_option)? => {
                     SshAgent { socket: path.clone(), _process: None }
                 }
-                (keys, _) => start_ssh_agent(keys).await.map_err(&add_option)?,
+                (keys, _) => start_ssh_agent(keys).await.map_err(&prefix_with_option)?,
             };
             if agents.insert(id.to_owned(), agent).is_some() {
-                return Err(add_option(anyhow!("the ID {id} is used twice")));
+                return Err(prefix_with_option(anyhow!("the ID {id} is used twice")));
             }
         }
         Ok(LocalSshAgents(agents))
@@ -81,7 +82,8 @@ impl LocalSshAgents {
     }
 }
 
-/// Returns the ID and the paths in an option.
+/// Returns the ID and the paths in an `--ssh` option: `github=a,b` has the ID `github` and the paths `a` and
+/// `b`.
 fn parse_option(option: &str) -> (&str, Vec<PathBuf>) {
     let (id, paths) = option.split_once('=').unwrap_or((option, ""));
     let paths = paths.split(',').filter(|path| !path.is_empty()).map(PathBuf::from).collect();
@@ -177,8 +179,8 @@ impl SshAgentConnections {
     /// Closes a connection that does not follow the protocol, or that cannot be served.
     fn close(&mut self, number: u32) {
         self.open.remove(&number);
-        // If the queue is full, the node does not receive messages, and the command waits until the build
-        // ends.
+        // This function must not wait, so the message is dropped if the queue is full. The node is then not
+        // receiving messages anyway, and the command waits until the build ends.
         let _ = self.outgoing.try_send(Message::SshClose(number));
     }
 }
@@ -190,7 +192,7 @@ async fn forward(
     requests: mpsc::Receiver<Vec<u8>>,
     outgoing: mpsc::Sender<Message>,
 ) {
-    // The command notices an error when its connection is closed.
+    // The error is ignored: the command notices the failure because the next line closes its connection.
     let _ = forward_requests(number, &socket, requests, &outgoing).await;
     let _ = outgoing.send(Message::SshClose(number)).await;
 }

@@ -77,8 +77,9 @@ impl SshAgents {
         }
     }
 
-    /// Creates a socket for the agent with this ID, which belongs to a user and a group. Returns `None` if
-    /// the client does not forward this agent. The socket is in a new directory in `parent`.
+    /// Creates a socket that forwards to the client's SSH agent with this ID. The socket is in a new
+    /// directory in `parent`, and has the owner `uid:gid` and the permissions `mode`. Returns `None` if the
+    /// client does not forward this SSH agent.
     pub(crate) fn listen(
         &self,
         id: &str,
@@ -122,7 +123,7 @@ async fn accept_connections(listener: UnixListener, shared: Arc<Shared>, id: Str
     // Dropping the set stops its tasks.
     let mut forwarding = JoinSet::new();
     loop {
-        // Other connections may have taken all file descriptors.
+        // Accepting can fail temporarily, if other connections use all file descriptors, so it is retried.
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
@@ -165,6 +166,7 @@ impl Connection {
         while sent.is_ok() {
             tokio::select! {
                 read = reader.read(&mut buffer) => {
+                    // A length of 0 means that the command has closed the connection.
                     let Ok(length @ 1..) = read else { return };
                     let data = buffer[..length].to_vec();
                     sent = outgoing.send(Message::SshData(self.number, data)).await;

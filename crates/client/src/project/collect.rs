@@ -9,8 +9,12 @@
 //! * `Copy`: the service probably writes there, and starts with a copy of the uploaded files
 //! * `Node`: data of a node, or a source that cannot be uploaded, for example because it is too large
 //!
-//! A *tree* is the listing of one mount's source. A *partial tree* lists a source without the data in it,
-//! such as a database. File contents are sent separately, in chunks that are named by their digests.
+//! The files are read from a [`FileTree`]: this machine's file system, a repository, or a stored project.
+//!
+//! The result has three kinds of listings: one of the files that the loader has read, `trees` with the
+//! listing of each mount's source, and `partial_trees` for sources that also contain *data*. Data is what
+//! must not be uploaded with the project, such as a database; a partial tree lists the other files. File
+//! contents are sent separately, in chunks that are named by their digests.
 
 use super::{
     data::list_data,
@@ -48,9 +52,11 @@ pub(super) struct Origin<'a> {
     pub(super) input: &'a LoadInput,
     /// Files that were read, by absolute path.
     pub(super) files: &'a BTreeMap<PathBuf, Vec<u8>>,
-    /// Files that were read, except secrets and configs.
+    /// Subset of `files` that the Compose parser has read, such as Compose files and env files. It excludes
+    /// secrets and configs.
     pub(super) texts: &'a BTreeSet<PathBuf>,
-    /// See [`wharf_compose::Loaded::relative_mounts`].
+    /// Absolute sources of the bind mounts that have a relative path in the Compose files. The value is true
+    /// if a mount of the source has `:rw`.
     pub(super) relative_mounts: &'a BTreeMap<String, bool>,
 }
 
@@ -59,8 +65,10 @@ impl Origin<'_> {
         tree::resolve(self.tree, self.root, path)
     }
 
-    /// Returns the directories of the tree that belong to the project: its repository, and the directories
-    /// with its Compose files.
+    /// Returns the directories of the tree that belong to the project whose directory is `directory`.
+    ///
+    /// On a local machine, these are the project's Git repository (or else `directory`), and the directories
+    /// with its Compose files. Any other tree belongs to the project as a whole.
     fn find_bounds(&self, directory: &Path) -> Vec<PathBuf> {
         if !self.is_local {
             return vec![PathBuf::new()];
@@ -68,6 +76,7 @@ impl Origin<'_> {
         let repository =
             directory.ancestors().find(|path| self.tree.describe(&path.join(GIT_DIRECTORY)).is_ok());
         let given: Vec<PathBuf> = self.input.files.iter().map(|file| self.input.resolve_path(file)).collect();
+        // Compose files are those that the user has given, and YAML files that were read because of them.
         let is_yaml = |path: &&PathBuf| {
             path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
         };
@@ -81,14 +90,17 @@ impl Origin<'_> {
 /// Files of a project while they are collected. Paths refer to the tree.
 struct Collection<'a> {
     origin: &'a Origin<'a>,
+    /// Directory of the project, at which the relative paths of its Compose files begin.
     directory: PathBuf,
     /// Directories that belong to the project; see `Origin::find_bounds`.
     bounds: Vec<PathBuf>,
-    /// Files that were read, and links on the way to files and mounts. Their entries have no paths yet.
+    /// Files that were read, and links on the way to files and mounts. The `path` of each entry stays empty
+    /// until `into_project` knows the root of the uploaded project.
     entries: BTreeMap<PathBuf, ProjectEntry>,
     trees: BTreeMap<PathBuf, ProjectListing>,
     partial_trees: BTreeMap<PathBuf, PartialTree>,
-    /// Sources of mounts that are data of nodes. They are not uploaded as a part of another mount either.
+    /// Sources of mounts that hold data, because their meaning is `Copy` or `Node`. They are left out of the
+    /// listings of the directories that contain them.
     data: BTreeSet<PathBuf>,
     chunks: Chunks,
 }
@@ -99,7 +111,16 @@ struct Candidate<'a> {
     mount: &'a Mount,
     /// Absolute path.
     source: &'a str,
+    /// Entry of the tree to which `source` leads.
     found: io::Result<ResolvedEntry>,
+}
+
+/// Description of a mount for the cluster, before the root of the uploaded project is known.
+struct Offer {
+    /// Description, whose `path` is not set yet.
+    mount: OfferedMount,
+    /// Path of the source in the tree; `None` if the source was not found.
+    source_path: Option<PathBuf>,
 }
 
 /// Decision about the source of a mount.
@@ -107,10 +128,13 @@ struct Classification {
     meaning: Meaning,
     /// Explanation for users, if the meaning was guessed and is not `Meaning::Project`. Otherwise empty.
     reason: String,
+    /// What the source contains: uploaded `Files`, `Data` that cannot be uploaded, nothing (`Missing`), or
+    /// something that only a node can have (`Unknown`).
     content: Content,
 }
 
-/// Returns the project for a stack's spec. `variables` are the environment variables that have to be kept.
+/// Returns the project for a stack's spec. `variables` are the environment variables that affect the stack,
+/// and are stored with the project.
 pub(super) fn collect_project(
     origin: &Origin<'_>,
     project: &wharf_compose::Project,
@@ -136,56 +160,66 @@ pub(super) fn collect_project(
     }
     let compose_files: Vec<PathBuf> =
         input.files.iter().map(|file| collection.add_compose_file(file)).collect();
-    let env_files =
-        input.env_files.iter().flatten().filter_map(|file| collection.add_file(&input.resolve_path(file)));
-    let mut env_files: Vec<PathBuf> = env_files.collect();
-    if env_files.len() < input.env_files.as_ref().map_or(0, Vec::len) {
-        // A load without this file has to fail, because it would silently give the variables other values.
-        env_files.push(collection.directory.join("env-file-outside-of-the-project"));
-    }
+    let env_files = collection.add_env_files();
     let offers = collection.add_mounts(project)?;
-
-    // The uploaded project is rooted at `top`, the deepest directory that contains all of its files.
-    let paths =
-        collection.entries.keys().chain(collection.trees.keys()).chain(collection.partial_trees.keys());
-    let top = paths.fold(collection.directory.as_path(), |top, path| find_common_ancestor(top, path));
-    let name = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
-    let layout = ProjectLayout {
-        root: origin.root.join(top).components().collect::<PathBuf>().to_string_lossy().into_owned(),
-        directory: name(&collection.directory),
-        compose_files: compose_files.iter().map(|path| name(path)).collect(),
-        env_files: env_files.iter().map(|path| name(path)).collect(),
-        profiles: input.profiles.clone(),
-        variables,
-        has_directories: false,
-    };
-    let entries =
-        collection.entries.iter().map(|(path, entry)| ProjectEntry { path: name(path), ..entry.clone() });
-    let mut listing = ProjectListing::from_entries(entries);
-    listing.layout = Some(layout);
-    let mounts = offers.into_iter().map(|(offer, path)| OfferedMount {
-        path: path.filter(|path| path.starts_with(top)).map(|path| name(&path)),
-        ..offer
-    });
-    let mounts = mounts.collect();
-    let trees = collection.trees.iter().map(|(path, tree)| (name(path), tree.clone())).collect();
-    let partial_trees =
-        collection.partial_trees.iter().map(|(path, tree)| (name(path), tree.clone())).collect();
-    Ok(Project {
-        listing: Some(listing),
-        mounts,
-        trees,
-        partial_trees,
-        chunks: collection.chunks,
-        is_relocated: !origin.is_local,
-    })
+    Ok(collection.into_project(&compose_files, &env_files, offers, variables))
 }
 
 impl Collection<'_> {
+    /// Converts the collected files to the project that is uploaded. Its root is the deepest directory that
+    /// contains all files, and its paths are relative to this root.
+    fn into_project(
+        self,
+        compose_files: &[PathBuf],
+        env_files: &[PathBuf],
+        offers: Vec<Offer>,
+        variables: BTreeMap<String, String>,
+    ) -> Project {
+        let origin = self.origin;
+        let paths = self.entries.keys().chain(self.trees.keys()).chain(self.partial_trees.keys());
+        let top = paths.fold(self.directory.as_path(), |top, path| find_common_ancestor(top, path));
+        let to_relative = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
+        let layout = ProjectLayout {
+            // Collecting the components removes the trailing slash that an empty `top` leaves.
+            root: origin.root.join(top).components().collect::<PathBuf>().to_string_lossy().into_owned(),
+            directory: to_relative(&self.directory),
+            compose_files: compose_files.iter().map(|path| to_relative(path)).collect(),
+            env_files: env_files.iter().map(|path| to_relative(path)).collect(),
+            profiles: origin.input.profiles.clone(),
+            variables,
+            // The controllers set this field.
+            has_directories: false,
+        };
+        let entries = self
+            .entries
+            .iter()
+            .map(|(path, entry)| ProjectEntry { path: to_relative(path), ..entry.clone() });
+        let mut listing = ProjectListing::from_entries(entries);
+        listing.layout = Some(layout);
+        let mounts = offers.into_iter().map(|Offer { mount, source_path }| OfferedMount {
+            path: source_path.filter(|path| path.starts_with(top)).map(|path| to_relative(&path)),
+            ..mount
+        });
+        let mounts = mounts.collect();
+        let trees = self.trees.iter().map(|(path, tree)| (to_relative(path), tree.clone())).collect();
+        let partial_trees =
+            self.partial_trees.iter().map(|(path, tree)| (to_relative(path), tree.clone())).collect();
+        Project {
+            listing: Some(listing),
+            mounts,
+            trees,
+            partial_trees,
+            chunks: self.chunks,
+            is_relocated: !origin.is_local,
+        }
+    }
+
+    /// Returns whether a path of the tree belongs to the project.
     fn is_inside(&self, path: &Path) -> bool {
         self.bounds.iter().any(|bound| path.starts_with(bound))
     }
 
+    /// Adds the symbolic links of the project that were followed on the way to `found`.
     fn add_links(&mut self, found: &ResolvedEntry) {
         for (path, target) in &found.links {
             if self.is_inside(path)
@@ -211,7 +245,8 @@ impl Collection<'_> {
         Some(found.path)
     }
 
-    /// Adds a Compose file as the user has named it. One from a pipe gets a name in the project's directory.
+    /// Adds a Compose file that the user has given, and returns its path in the tree. A file that is not part
+    /// of the project, such as one from a pipe, is stored under an unused name in the project's directory.
     fn add_compose_file(&mut self, file: &Path) -> PathBuf {
         let origin = self.origin;
         let read_as = origin.input.resolve_path(file);
@@ -230,13 +265,26 @@ impl Collection<'_> {
         path
     }
 
-    /// Adds the files of the services' mounts. Returns the mounts, each with the path of its source.
-    fn add_mounts(
-        &mut self,
-        project: &wharf_compose::Project,
-    ) -> Result<Vec<(OfferedMount, Option<PathBuf>)>> {
+    /// Adds the env files that the user has given, and returns their paths in the tree.
+    fn add_env_files(&mut self) -> Vec<PathBuf> {
+        let input = self.origin.input;
+        let Some(given) = &input.env_files else { return Vec::new() };
+        let mut added: Vec<PathBuf> =
+            given.iter().filter_map(|file| self.add_file(&input.resolve_path(file))).collect();
+        if added.len() < given.len() {
+            // An env file outside of the project is not uploaded. Loading the stored project without that
+            // file would silently give the variables other values, so a path that does not exist makes the
+            // load fail.
+            added.push(self.directory.join("env-file-outside-of-the-project"));
+        }
+        added
+    }
+
+    /// Classifies the services' mounts, and adds their files. Returns their descriptions for the cluster.
+    fn add_mounts(&mut self, project: &wharf_compose::Project) -> Result<Vec<Offer>> {
         let mut candidates = list_candidates(self.origin, project);
-        // Inner directories come first, because the outer ones leave out their data.
+        // The deepest sources come first, so that `self.data` knows the data in a directory before that
+        // directory is listed.
         candidates.sort_by_key(|candidate| {
             Reverse(candidate.found.as_ref().map_or(0, |found| found.path.iter().count()))
         });
@@ -250,8 +298,10 @@ impl Collection<'_> {
             {
                 self.add_partial_tree(candidate, path);
             }
-            if meaning != Meaning::Project {
-                self.data.extend(path.clone());
+            if meaning != Meaning::Project
+                && let Some(path) = &path
+            {
+                self.data.insert(path.clone());
             }
             let offer = OfferedMount {
                 service: candidate.service.to_owned(),
@@ -259,12 +309,13 @@ impl Collection<'_> {
                 source: self.name_source(candidate),
                 path: None,
                 meaning: meaning.into(),
+                // The user chooses the meaning with `x-wharf-from` or with `:rw`.
                 is_chosen: candidate.mount.from.is_some() || self.says_writable(candidate),
                 reason,
                 content: content.into(),
                 node: String::new(),
             };
-            offers.push((offer, path));
+            offers.push(Offer { mount: offer, source_path: path });
         }
         follow_writers(&mut offers);
         self.add_owners(&candidates);
@@ -276,8 +327,8 @@ impl Collection<'_> {
         let directory = self.origin.input.find_project_dir();
         let source = Path::new(candidate.source);
         let shared = find_common_ancestor(&directory, source);
-        let steps = directory.iter().count() - shared.iter().count();
-        let start = if steps == 0 { "./".to_owned() } else { "../".repeat(steps) };
+        let levels_up = directory.iter().count() - shared.iter().count();
+        let start = if levels_up == 0 { "./".to_owned() } else { "../".repeat(levels_up) };
         let name = format!("{start}{}", source.strip_prefix(shared).unwrap_or(source).display());
         name.trim_end_matches('/').to_owned()
     }
@@ -308,19 +359,24 @@ impl Collection<'_> {
         }
     }
 
-    /// Adds the files that a directory has beside its data, if these are few enough to be uploaded.
+    /// Adds a partial tree for the directory `top`, the source of a mount that cannot be uploaded as a whole.
+    /// The partial tree has the files beside the data. Adds nothing if there are no such files, or they
+    /// cannot be uploaded either.
     fn add_partial_tree(&mut self, candidate: &Candidate<'_>, top: &Path) {
         let Origin { tree, root, is_local, .. } = *self.origin;
-        // An earlier mount of the same source has done this.
-        if !is_local || !self.is_inside(top) || self.data.contains(top) {
+        let is_handled_by_earlier_mount = self.data.contains(top);
+        if !is_local || !self.is_inside(top) || is_handled_by_earlier_mount {
             return;
         }
-        let data = list_data(tree, root, top, &self.data);
-        if data.is_empty() || data.contains(top) || data.len() > MAX_MOUNT_ENTRIES {
+        let data_paths = list_data(tree, root, top, &self.data);
+        let is_only_data = data_paths.contains(top);
+        if data_paths.is_empty() || is_only_data || data_paths.len() > MAX_MOUNT_ENTRIES {
             return;
         }
-        // If the remaining files cannot be uploaded either, the plan says that no file is uploaded.
-        let Ok(mut listing) = scan::list_entries(tree, top, &(&self.data | &data)) else { return };
+        let excluded: BTreeSet<PathBuf> = self.data.union(&data_paths).cloned().collect();
+        // Failures are not reported here: without a partial tree, the plan says that no file is uploaded.
+        let Ok(mut listing) = scan::list_entries(tree, top, &excluded) else { return };
+        // Placeholders are files such as `.gitkeep`, which are not worth an upload.
         if listing.has_only_placeholders() || self.check_size_limits(&listing).is_err() {
             return;
         }
@@ -329,23 +385,25 @@ impl Collection<'_> {
         if let Ok(found) = &candidate.found {
             self.add_links(found);
         }
-        let names = data.iter().filter_map(|path| Some(path.strip_prefix(top).ok()?.to_str()?.to_owned()));
+        let names =
+            data_paths.iter().filter_map(|path| Some(path.strip_prefix(top).ok()?.to_str()?.to_owned()));
         let data = Vec::from_iter(names.collect::<BTreeSet<String>>());
         self.partial_trees.insert(top.to_owned(), PartialTree { listing: Some(listing), data });
     }
 
-    /// Classifies the content of a mount's source whose files cannot be uploaded.
-    fn classify_remaining(&self, candidate: &Candidate<'_>, obstacle: &UploadBlocker) -> Content {
+    /// Classifies the content of a mount's source that `blocker` keeps from being uploaded.
+    fn classify_remaining(&self, candidate: &Candidate<'_>, blocker: &UploadBlocker) -> Content {
         let tree = self.origin.tree;
         match &candidate.found {
-            // Nothing outside of a repository belongs to it.
+            // If the tree is a repository or a stored project, a path outside of it counts as missing, too.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !self.origin.is_local => {
                 Content::Missing
             }
-            // A service that reads sockets, or files outside the project, wants the node's files.
+            // A read-only mount that is blocked by something other than its size, such as a socket or a path
+            // outside of the project, refers to files of the node.
             _ if self.origin.is_local
                 && candidate.mount.read_only
-                && !matches!(obstacle, UploadBlocker::Size { .. }) =>
+                && !matches!(blocker, UploadBlocker::Size { .. }) =>
             {
                 Content::Unknown
             }
@@ -362,6 +420,8 @@ impl Collection<'_> {
         }
     }
 
+    /// Classifies a mount by the files in its source, and adds these files, unless they are a database that
+    /// belongs on a node. Fails if the source cannot be uploaded.
     fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<Classification, UploadBlocker> {
         let Candidate { mount, source, .. } = *candidate;
         if mount.from == Some(MountFrom::Node) {
@@ -378,22 +438,26 @@ impl Collection<'_> {
         if mount.from.is_none() && !self.is_inside(&found.path) {
             return Err(UploadBlocker::new("it is outside of the project"));
         }
-        // Several mounts can have the same source, which is scanned and read only once.
-        let mut scanned = None;
+        // Several mounts can have the same source, which is scanned and read only once. `new_listing` stays
+        // `None` if an earlier mount has done that.
+        let mut new_listing = None;
         let listing = match self.trees.get(&found.path) {
             Some(known) => known,
-            None => &*scanned.insert(scan::list_entries(self.origin.tree, &found.path, &self.data)?),
+            None => &*new_listing.insert(scan::list_entries(self.origin.tree, &found.path, &self.data)?),
         };
+        // `x-wharf-from: node` was handled above, so `from` can only demand the project's files.
         let (meaning, reason) = if mount.read_only || mount.from.is_some() {
             (Meaning::Project, String::new())
         } else {
             guess_meaning(listing, source, &mount.target, self.says_writable(candidate))
         };
-        // Changes of this machine's database must never be merged into the database of the cluster.
+        // A local database counts as data instead of files, so that its later changes are never merged into
+        // the database of the cluster.
         let content =
             if self.origin.is_local && has_database(listing) { Content::Data } else { Content::Files };
-        if content == Content::Files || meaning != Meaning::Node {
-            if let Some(mut listing) = scanned {
+        let is_data_of_node = content == Content::Data && meaning == Meaning::Node;
+        if !is_data_of_node {
+            if let Some(mut listing) = new_listing {
                 self.check_size_limits(&listing)?;
                 self.chunks.extend(scan::read_files(self.origin.tree, &found.path, &mut listing)?);
                 self.trees.insert(found.path.clone(), listing);
@@ -403,8 +467,11 @@ impl Collection<'_> {
         Ok(Classification { meaning, reason, content })
     }
 
-    /// Records the file owners that a container may need: all non-root owners in mounts that it can write,
-    /// and elsewhere only those who differ from the author, the owner of the project's directory.
+    /// Records the owners of local files that a container may need. A file without a recorded owner belongs
+    /// to the user of the container.
+    ///
+    /// The owner root is never recorded. The author, who owns the project's directory, is recorded only in
+    /// mounts that a container can write. Other owners are always recorded.
     fn add_owners(&mut self, candidates: &[Candidate<'_>]) {
         let tree = self.origin.tree;
         let Some(author) = tree.find_owner(&self.directory) else { return };
@@ -414,19 +481,21 @@ impl Collection<'_> {
         let writers = candidates
             .iter()
             .filter(|candidate| !candidate.mount.read_only && candidate.mount.from.is_none());
-        let written: BTreeSet<&PathBuf> =
+        let writable_sources: BTreeSet<&PathBuf> =
             writers.filter_map(|candidate| Some(&candidate.found.as_ref().ok()?.path)).collect();
         let partial =
             self.partial_trees.iter_mut().filter_map(|(path, tree)| Some((path, tree.listing.as_mut()?)));
         for (path, listing) in self.trees.iter_mut().chain(partial) {
             for entry in &mut listing.entries {
                 let owner = tree.find_owner(&entry.locate(path));
-                entry.owner = owner
-                    .filter(|owner| owner.user != 0 && (owner.user != author.user || written.contains(path)));
+                entry.owner = owner.filter(|owner| {
+                    owner.user != 0 && (owner.user != author.user || writable_sources.contains(path))
+                });
             }
         }
     }
 
+    /// Fails if the project would have too many entries or bytes together with the listing `added`.
     fn check_size_limits(&self, added: &ProjectListing) -> Result<(), UploadBlocker> {
         let subject = "with it, the project would have";
         let partial = self.partial_trees.values().filter_map(|tree| tree.listing.as_ref());
@@ -442,7 +511,8 @@ impl Collection<'_> {
     }
 }
 
-/// Returns the bind mounts whose sources are relative, or that say where their files come from.
+/// Returns the bind mounts whose sources are relative, or that have `x-wharf-from`. Leaves out Docker's
+/// socket. A source with a placeholder differs between tasks, so it does not count as relative.
 fn list_candidates<'a>(origin: &Origin<'_>, project: &'a wharf_compose::Project) -> Vec<Candidate<'a>> {
     let mut candidates = Vec::new();
     for (name, service) in &project.services {
@@ -464,17 +534,17 @@ fn list_candidates<'a>(origin: &Origin<'_>, project: &'a wharf_compose::Project)
 
 /// If one service writes to a source, gives the other mounts of that source the same meaning, so that their
 /// services see what it writes. Mounts whose meaning the user has chosen stay as they are.
-fn follow_writers(offers: &mut [(OfferedMount, Option<PathBuf>)]) {
-    let writers = offers.iter().filter(|(offer, _)| offer.meaning() != Meaning::Project);
-    let writers: BTreeMap<String, OfferedMount> =
-        writers.map(|(offer, _)| (offer.source.clone(), offer.clone())).collect();
-    for (offer, _) in offers {
-        if offer.meaning() == Meaning::Project
-            && !offer.is_chosen
-            && let Some(writer) = writers.get(&offer.source)
+fn follow_writers(offers: &mut [Offer]) {
+    let writers = offers.iter().map(|offer| &offer.mount).filter(|mount| mount.meaning() != Meaning::Project);
+    let writers_by_source: BTreeMap<String, OfferedMount> =
+        writers.map(|mount| (mount.source.clone(), mount.clone())).collect();
+    for Offer { mount, .. } in offers {
+        if mount.meaning() == Meaning::Project
+            && !mount.is_chosen
+            && let Some(writer) = writers_by_source.get(&mount.source)
         {
-            offer.meaning = writer.meaning;
-            offer.reason = format!("service {} uses this path", writer.service);
+            mount.meaning = writer.meaning;
+            mount.reason = format!("service {} uses this path", writer.service);
         }
     }
 }

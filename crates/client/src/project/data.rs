@@ -1,5 +1,6 @@
-//! Finds the data in a local directory that cannot be uploaded as a whole. The directory's other files are
-//! still uploaded, so that new code arrives beside a large database.
+//! Finds the *data* in a local directory that is too large or too fragile to be uploaded as a whole. Data is
+//! databases and the files that Git ignores. The directory's other files are still uploaded, so that new code
+//! arrives beside a large database.
 
 use super::{
     tree::{FileTree, TreeEntry},
@@ -26,7 +27,7 @@ pub(super) fn list_data(
         list_ignored(&root.join(top)).iter().map(|path| top.join(path)).collect();
     let mut waiting = vec![top.to_owned()];
     let mut project_entries = 0;
-    // With more entries, the remaining files cannot be uploaded either.
+    // The search stops at the limit of a mount, because more files than that cannot be uploaded anyway.
     while project_entries <= MAX_MOUNT_ENTRIES
         && let Some(path) = waiting.pop()
     {
@@ -35,9 +36,12 @@ pub(super) fn list_data(
             continue;
         }
         match tree.describe(&path) {
-            Ok(TreeEntry::File { .. }) if is_sqlite_file(name) => _ = data.insert(path),
+            Ok(TreeEntry::File { .. }) if is_sqlite_file(name) => {
+                data.insert(path);
+            }
             Ok(TreeEntry::Directory { .. }) => {
                 let names = tree.list(&path).unwrap_or_default();
+                // A file such as `PG_VERSION` shows that the whole directory belongs to a database server.
                 if names.iter().filter_map(|name| name.to_str()).any(is_server_file) {
                     data.insert(path);
                 } else {
@@ -51,8 +55,8 @@ pub(super) fn list_data(
     data
 }
 
-/// Returns the paths in a directory that Git ignores. There are none without a repository, or without the
-/// program.
+/// Returns the paths in a directory that Git ignores. Returns none if the directory is not in a repository,
+/// or Git is not installed.
 fn list_ignored(directory: &Path) -> Vec<PathBuf> {
     let mut git = Command::new("git");
     // A repository's own configuration could otherwise make Git run any program as its fsmonitor.
@@ -60,5 +64,6 @@ fn list_ignored(directory: &Path) -> Vec<PathBuf> {
     let find_ignored = ["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"];
     let Ok(output) = git.args(find_ignored).output() else { return Vec::new() };
     let paths = output.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+    // Collecting the components removes the slash that Git appends to directories.
     paths.map(|path| Path::new(OsStr::from_bytes(path)).components().collect()).collect()
 }

@@ -25,6 +25,7 @@ const MAX_FILE_BYTES: u64 = (4 << 20) + 1;
 pub struct Loader<'a> {
     /// Tree of the project; `None` for all of this machine.
     tree: Option<&'a dyn FileTree>,
+    /// Absolute path at which the tree is assumed to be.
     root: PathBuf,
     /// Files that were read. Each is read once, because pipes cannot be read again and files can change.
     contents: RefCell<BTreeMap<PathBuf, Vec<u8>>>,
@@ -98,6 +99,8 @@ impl<'a> Loader<'a> {
     /// If the cluster would reject the stack, or a file cannot be read.
     pub fn convert(&self, input: &LoadInput, mut loaded: Loaded) -> Result<Stack> {
         let relative_mounts = std::mem::take(&mut loaded.relative_mounts);
+        // So far, only the Compose parser has read files. The next line also reads those of secrets and
+        // configs.
         let texts = self.used.borrow().clone();
         let mut stack = Stack::convert(loaded, &|path, kind| self.read_stored_file(path, kind))?;
         let mut files = self.contents.borrow().clone();
@@ -125,6 +128,7 @@ impl<'a> Loader<'a> {
         Ok(self.convert(input, self.load_project(input).map_err(ApplyError::InvalidFile)?)?)
     }
 
+    /// Reads the file of a secret or a config, and checks the size limit of its kind.
     fn read_stored_file(&self, path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
         let content = self.read(path)?;
         if content.len() > kind.max_size() {
@@ -136,17 +140,20 @@ impl<'a> Loader<'a> {
 
     /// Returns the environment variables that affect the stack. Other variables are not sent to the cluster,
     /// even if a file names them: the token of a build, for example.
+    ///
+    /// `text_paths` are the files that the Compose parser has read.
     fn find_used_variables(
         &self,
         input: &LoadInput,
         project: &Project,
-        texts: &BTreeSet<PathBuf>,
+        text_paths: &BTreeSet<PathBuf>,
     ) -> BTreeMap<String, String> {
         // Candidates are the variables whose names occur in the files, and Compose's own settings.
         let texts: Vec<String> =
-            texts.iter().filter_map(|path| encoding::decode(self.read(path).ok()?).ok()).collect();
+            text_paths.iter().filter_map(|path| encoding::decode(self.read(path).ok()?).ok()).collect();
         let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
         let mut words: BTreeSet<&str> = texts.iter().flat_map(|text| text.split(is_separator)).collect();
+        // A `~` in a path stands for `$HOME`.
         if texts.iter().any(|text| text.contains('~')) {
             words.insert("HOME");
         }
@@ -158,19 +165,20 @@ impl<'a> Loader<'a> {
         if candidates.is_empty() {
             return candidates;
         }
-        // Load the project again without each candidate. If the spec changes, try an empty value, and keep
-        // the real value only if the spec depends on it.
+        // Each candidate is tested by loading the project again, so that as little as possible is sent.
         let original_spec = self.create_spec(project);
-        let is_same = |trial: &LoadInput| {
+        let gives_same_spec = |trial: &LoadInput| {
             self.load_project(trial).is_ok_and(|loaded| self.create_spec(&loaded.project) == original_spec)
         };
         for (name, value) in candidates {
+            // Is the variable needed at all?
             trial.environment.remove(&name);
-            if is_same(&trial) {
+            if gives_same_spec(&trial) {
                 continue;
             }
+            // It must be set. Its real value is kept only if an empty value does not suffice.
             trial.environment.insert(name.clone(), String::new());
-            if !is_same(&trial) {
+            if !gives_same_spec(&trial) {
                 trial.environment.insert(name, value);
             }
         }

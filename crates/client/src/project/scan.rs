@@ -40,6 +40,7 @@ pub(super) fn list_entries(
     excluded: &BTreeSet<PathBuf>,
 ) -> Result<ProjectListing, UploadBlocker> {
     let mut entries = Vec::new();
+    // Entries that are still to be visited, each with its location in the tree and its path below `root`.
     let mut waiting = vec![(root.to_owned(), String::new())];
     let mut bytes = 0_u64;
     while let Some((location, path)) = waiting.pop() {
@@ -95,7 +96,7 @@ pub(super) fn read_files(
 ) -> Result<Chunks, UploadBlocker> {
     let mut chunks = Chunks::new();
     for entry in listing.entries.iter_mut().filter(|entry| entry.kind() == Kind::File) {
-        // One more byte shows that the file has grown.
+        // Reading one byte more than the listed size reveals a file that has grown.
         let content = tree.read(&entry.locate(root), entry.size + 1);
         let content = content.map_err(|error| explain_failure(&entry.path, &error))?;
         if content.len() as u64 != entry.size {
@@ -129,6 +130,7 @@ pub(super) fn create_link(path: String, target: &Path) -> Option<ProjectEntry> {
     })
 }
 
+/// Returns the name of an entry in messages. The empty path is the mount's source itself.
 fn name_entry(path: &str) -> &str {
     if path.is_empty() { "it" } else { path }
 }

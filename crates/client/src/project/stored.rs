@@ -1,4 +1,5 @@
-//! Project in memory, as the cluster stores it.
+//! Compose project in memory, as the cluster stores it: a list of files, their contents, and the arguments
+//! with which the project was loaded. It can be edited, loaded again, or written to a directory.
 
 mod download;
 
@@ -27,7 +28,9 @@ const NEW_FILE_MODE: u32 = 0o644;
 pub struct StoredProject {
     /// Entries, sorted by path.
     listing: ProjectListing,
+    /// Arguments with which the project was loaded, such as its root, its Compose files and its variables.
     layout: ProjectLayout,
+    /// Contents of the files, in chunks by digest.
     chunks: Chunks,
 }
 
@@ -86,6 +89,7 @@ impl StoredProject {
     /// If the directory does not exist, or the path names no regular file.
     pub fn write_file(&mut self, path: &str, content: &[u8]) -> io::Result<()> {
         let path = Path::new(path);
+        // A new file cannot be resolved itself, so only its directory is resolved.
         let found = match (self.resolve(path), path.parent(), path.file_name()) {
             (Err(error), Some(parent), Some(name)) if error.kind() == io::ErrorKind::NotFound => {
                 self.resolve(parent)?.join(name)
@@ -144,6 +148,7 @@ impl StoredProject {
         Ok(tree::resolve(self, self.root(), &self.root().join(path))?.path)
     }
 
+    /// Returns the index of the entry with this path, or as an error the index at which it would be inserted.
     fn find_position(&self, path: &str) -> Result<usize, usize> {
         self.listing.entries.binary_search_by(|entry| entry.path.as_str().cmp(path))
     }
@@ -157,6 +162,7 @@ impl StoredProject {
         })
     }
 
+    /// Returns the content of a file, joined from its chunks.
     fn assemble(&self, entry: &ProjectEntry) -> Vec<u8> {
         let chunks = entry.chunks.iter().filter_map(|digest| self.chunks.get(digest));
         chunks.map(|chunk| &chunk[..]).collect::<Vec<_>>().concat()
@@ -176,6 +182,8 @@ impl FileTree for StoredProject {
     fn list(&self, path: &Path) -> io::Result<Vec<OsString>> {
         let directory = &self.find_entry(path)?.path;
         let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        // The entries are sorted, so all paths with the prefix are adjacent. Direct children have no further
+        // slash.
         let (Ok(start) | Err(start)) = self.find_position(&prefix);
         let inner = self.listing.entries[start..].iter().map_while(|entry| entry.path.strip_prefix(&prefix));
         Ok(inner.filter(|name| !name.is_empty() && !name.contains('/')).map(OsString::from).collect())
@@ -215,6 +223,7 @@ impl From<StoredProject> for v1::Project {
         v1::Project {
             listing: Some(listing),
             chunks: project.chunks,
+            // The project does not come from the directory that its root names.
             is_relocated: true,
             ..v1::Project::default()
         }

@@ -112,16 +112,17 @@ pub(super) struct ResolvedEntry {
 pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<ResolvedEntry> {
     let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not part of the project");
     // `rest` is a stack of the components that remain, so they are stored in reverse order.
-    let split = |path: &Path| -> Vec<OsString> {
+    let split_reversed = |path: &Path| -> Vec<OsString> {
         let parts = path.components().rev().filter(|part| *part != Component::CurDir);
         parts.map(|part| part.as_os_str().to_owned()).collect()
     };
-    let mut rest = split(path.strip_prefix(root).map_err(|_| outside())?);
+    let mut rest = split_reversed(path.strip_prefix(root).map_err(|_| outside())?);
     let mut found = ResolvedEntry { path: PathBuf::new(), links: Vec::new() };
     while let Some(name) = rest.pop() {
         if name == ".." {
-            // The root of a machine is its own parent.
-            if !found.path.pop() && root.parent().is_some() {
+            let was_at_root = !found.path.pop();
+            // `..` at the root leaves the tree, unless the root is `/`, which is its own parent.
+            if was_at_root && root.parent().is_some() {
                 return Err(outside());
             }
             continue;
@@ -135,12 +136,14 @@ pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Resu
                 return Err(io::Error::other("too many levels of symbolic links"));
             }
             TreeEntry::Link(target) => {
+                // Continue with the components of the target: from the root if it is absolute, otherwise from
+                // the directory of the link.
                 let link = found.path.clone();
                 if target.is_absolute() {
-                    rest.extend(split(target.strip_prefix(root).map_err(|_| outside())?));
+                    rest.extend(split_reversed(target.strip_prefix(root).map_err(|_| outside())?));
                     found.path = PathBuf::new();
                 } else {
-                    rest.extend(split(&target));
+                    rest.extend(split_reversed(&target));
                     found.path.pop();
                 }
                 found.links.push((link, target));

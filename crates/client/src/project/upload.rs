@@ -34,7 +34,7 @@ const QUEUED_REQUESTS: usize = 4;
 /// Existing data that a plan needs.
 #[derive(Debug)]
 pub struct Upload {
-    /// Note about it in the plan.
+    /// Entry of the plan that asks for this upload.
     pub planned: PlannedUpload,
     /// Size of all files.
     pub bytes: u64,
@@ -44,6 +44,7 @@ pub struct Upload {
 
 #[derive(Debug)]
 struct Entry {
+    /// Path on this machine.
     location: PathBuf,
     /// Path in the volume.
     path: PathBuf,
@@ -65,7 +66,8 @@ impl Upload {
     pub fn list_all(spec: &StackSpec, uploads: &[PlannedUpload]) -> Result<Vec<Upload>> {
         let mut roots = Vec::new();
         for planned in uploads {
-            // The cluster must not choose which files leave this machine.
+            // The cluster must not choose which files leave this machine, so only sources of the stack's own
+            // mounts are accepted.
             if !has_source(spec, &planned.path) {
                 return Err(Error::failed(format!(
                     "the plan asks for {}, which the stack does not mount",
@@ -78,8 +80,11 @@ impl Upload {
         uploads.iter().zip(&roots).map(|(planned, root)| Upload::list(planned, root, &roots)).collect()
     }
 
+    /// Lists the files at `root`. `excluded` are the roots of all uploads, so that a nested upload is not
+    /// sent twice.
     fn list(planned: &PlannedUpload, root: &Path, excluded: &[PathBuf]) -> Result<Upload> {
         let mut entries = Vec::new();
+        // In the volume, the root of the upload has the name `CONTENT_NAME`.
         let mut waiting = vec![(root.to_owned(), PathBuf::from(CONTENT_NAME))];
         while let Some((location, path)) = waiting.pop() {
             let failed = |error: io::Error| explain(&location, &error);
@@ -105,6 +110,7 @@ impl Upload {
     /// Reads and sends all entries. Blocks. Also returns `Ok` if the call has ended early, because its
     /// response has the error.
     fn send_entries(&self, sender: &mut UpdateSender) -> Result<()> {
+        // The empty path is the volume's own directory.
         sender.add(
             Path::new(""),
             Update::Attributes(FileAttributes { mode: 0o755, ..FileAttributes::default() }),
@@ -116,10 +122,10 @@ impl Upload {
             }
         }
         // Files that were copied at different moments may be inconsistent, so any change fails the upload.
-        let find_version = |found: &Metadata| (found.len(), found.mtime(), found.mtime_nsec());
+        let size_and_mtime = |found: &Metadata| (found.len(), found.mtime(), found.mtime_nsec());
         let has_changed = |entry: &&Entry| {
             !fs::symlink_metadata(&entry.location)
-                .is_ok_and(|now| find_version(&now) == find_version(&entry.metadata))
+                .is_ok_and(|now| size_and_mtime(&now) == size_and_mtime(&entry.metadata))
         };
         if let Some(entry) = self.entries.iter().find(has_changed) {
             return Err(Error::failed(format!(
@@ -163,7 +169,7 @@ impl Entry {
                 if sender.requests.is_closed() {
                     break;
                 }
-                // The file has its size already, so zeros become holes.
+                // Blocks of zeros are not sent. The file has its size already, so they become holes.
                 if data.iter().any(|byte| *byte != 0) {
                     sender.add(path, Update::Block(FileBlock { offset, data: data.into(), hole: 0 }));
                 }
@@ -185,8 +191,11 @@ impl Entry {
 /// Sends updates, several in each request.
 struct UpdateSender {
     requests: mpsc::Sender<UploadDirectoryRequest>,
+    /// Updates for the next request.
     updates: Vec<FileUpdate>,
+    /// Encoded size of `updates` in bytes.
     size: usize,
+    /// Progress callback, which gets the size of each part of a file that was read.
     report: Box<dyn FnMut(u64) + Send>,
 }
 
@@ -226,6 +235,7 @@ impl Client {
         uploads: &[PlannedUpload],
     ) -> Result<Option<StackSpec>> {
         let mut located: Option<StackSpec> = None;
+        // `can_stay` means that the volume may use the directory in place, if a node has it.
         for planned in uploads.iter().filter(|planned| planned.can_stay && has_source(spec, &planned.path)) {
             let Some(directory) = DirectoryIdentity::read(&planned.path) else { continue };
             let request = &LocateDirectoryRequest { stack: spec.name.clone(), directory: Some(directory) };
@@ -238,9 +248,9 @@ impl Client {
             }
             let project = &mut located.get_or_insert_with(|| spec.clone()).project;
             let offers = project.iter_mut().flat_map(|project| &mut project.mounts);
-            offers
-                .filter(|offer| offer.source == planned.source)
-                .for_each(|offer| offer.node.clone_from(&node));
+            for offer in offers.filter(|offer| offer.source == planned.source) {
+                offer.node.clone_from(&node);
+            }
         }
         Ok(located)
     }
@@ -257,7 +267,7 @@ impl Client {
         report: impl FnMut(u64) + Send + 'static,
     ) -> Result<()> {
         let PlannedUpload { source, volume, node, .. } = upload.planned.clone();
-        let first = &UploadDirectoryRequest {
+        let first_request = &UploadDirectoryRequest {
             stack: spec.name.clone(),
             source,
             node,
@@ -267,8 +277,8 @@ impl Client {
         };
         let opening = self.call_service(|transport| async move {
             let (requests, queue) = mpsc::channel(QUEUED_REQUESTS);
-            // A new queue has room.
-            let _ = requests.try_send(first.clone());
+            // This cannot fail, because the queue is new.
+            let _ = requests.try_send(first_request.clone());
             let response =
                 ProjectApiClient::new(transport).upload_directory(ReceiverStream::new(queue)).await?;
             Ok::<_, tonic::Status>(response.map(|responses| (requests, responses)))
@@ -277,10 +287,13 @@ impl Client {
         let mut sender = UpdateSender { requests, updates: Vec::new(), size: 0, report: Box::new(report) };
         let reading = tokio::task::spawn_blocking(move || upload.send_entries(&mut sender));
         let response = responses.message().await;
+        // Dropping the responses ends the call, which stops the reading thread if it is still sending.
         drop(responses);
+        // A local error, such as a changed file, is reported in preference to the call's error.
         reading.await.map_err(|error| Error::failed(format!("the upload failed: {error}")))??;
-        response?
-            .map(drop)
-            .ok_or_else(|| Error::failed("the connection was lost during the upload; try again"))
+        match response? {
+            Some(_) => Ok(()),
+            None => Err(Error::failed("the connection was lost during the upload; try again")),
+        }
     }
 }

@@ -38,12 +38,14 @@ impl TaskMonitor {
         let container = template.and_then(|template| template.container.as_ref());
         let check = container.and_then(|container| container.healthcheck.as_ref()?.test.first());
         let hooks = container.and_then(|container| container.hooks.as_ref());
-        check.is_some_and(|kind| kind != "NONE")
-            || (hooks.is_none_or(|hooks| hooks.post_start.is_empty())
-                && self.seen_starting.contains(&task.id))
+        // The first word of a check's `test` is its kind, and `NONE` disables the check.
+        let has_check_in_spec = check.is_some_and(|kind| kind != "NONE");
+        let has_post_start_hooks = hooks.is_some_and(|hooks| !hooks.post_start.is_empty());
+        has_check_in_spec || (!has_post_start_hooks && self.seen_starting.contains(&task.id))
     }
 
-    /// Returns whether any of these running tasks is still in its monitoring period.
+    /// Returns whether any of these running tasks is still in its monitoring period. The period of a task
+    /// begins when it is first passed to this function. Remembers the end for [`TaskMonitor::take_next_end`].
     pub fn is_monitoring<'a>(&mut self, tasks: impl Iterator<Item = &'a Task>, period: Duration) -> bool {
         let now = Instant::now();
         let started = tasks.map(|task| *self.running_since.entry(task.id.clone()).or_insert(now));

@@ -40,37 +40,19 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     if let Some(reason) = explain_no_matching_node(service) {
         return ServiceStatus::Failed(reason);
     }
-    if let Some(rollout) = &service.rollout
-        && let Some(status) = rollout_status(service, rollout)
-    {
-        match status {
-            ServiceStatus::Pending(_) if rollout.awaits_promotion => return ServiceStatus::Done,
-            ServiceStatus::Pending(_) if rollout.canary => return status,
-            // An update stays open while a slot has no node.
-            ServiceStatus::Pending(_) if service.preempted > 0 => {}
-            // The cluster decides whether an update has failed, unless the update continues after failures.
-            ServiceStatus::Pending(_) if !continues_on_failure(service) => return status,
-            ServiceStatus::Failed(_) => return status,
-            _ => {}
-        }
+    if let Some(status) = decide_by_rollout(service) {
+        return status;
     }
     if let Some(reason) = explain_exhausted_attempts(service, tasks) {
         return ServiceStatus::Failed(reason);
     }
     let stopping = tasks.iter().filter(|task| is_stopping(task)).count();
-    let reached = if service.is_job() {
-        count_reached(service)
-    } else {
-        // Controllers of version 0.1.0 do not count completed tasks of services in `finished`.
-        count_reached(service).max(service.up_to_date + count_completed(service, tasks))
-    };
-    // Do not wait for tasks that more important tasks of their stack have preempted. The plan has announced
-    // that.
-    let reached = reached.saturating_add(service.preempted);
+    // Tasks that more important tasks of their stack have preempted count as reached. The plan has announced
+    // the preemption, so the command does not wait for them.
+    let reached = count_reached_or_completed(service, tasks).saturating_add(service.preempted);
     let has_surplus = !service.is_job() && service.running > service.desired;
-    // Without a suitable node, a global service has no desired tasks. This does not mean that it is done.
-    // `waiting` names what a service waits for: a dependency or, for a global service, a node that may become
-    // suitable.
+    // A global service without a suitable node has no desired tasks, but is not done. It is recognized by
+    // `waiting`, which names what a service waits for: a dependency, or a node that may become suitable.
     let waits_for_first_node = service.desired == 0 && is_global(service) && !service.waiting.is_empty();
     if reached >= service.desired && !has_surplus && stopping == 0 && !waits_for_first_node {
         return ServiceStatus::Done;
@@ -81,7 +63,8 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         return ServiceStatus::Failed(reason);
     }
     if !service.waiting.is_empty() {
-        // While a service waits for a dependency, `unplaced` has that reason too, but it is not about nodes.
+        // This comes before `unplaced_reason`, which would present the wait for a dependency as a lack of
+        // nodes.
         return ServiceStatus::Pending(service.waiting.clone());
     }
     ServiceStatus::Pending(match unplaced_reason(service) {
@@ -92,9 +75,40 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     })
 }
 
-/// Returns the status of a job with a schedule. Commands wait only for a run that a user has started after
-/// the run with the number `last_run`. They wait for no run of a job with parameters, because others start
-/// such runs at any time.
+/// Returns the status of a service if its rollout decides it. Returns `None` if the tasks have to decide.
+fn decide_by_rollout(service: &Service) -> Option<ServiceStatus> {
+    let rollout = service.rollout.as_ref()?;
+    let status = rollout_status(service, rollout)?;
+    if matches!(status, ServiceStatus::Failed(_)) {
+        return Some(status);
+    }
+    // The rollout is in progress. If only a user can promote its canary, waiting longer is useless.
+    if rollout.awaits_promotion {
+        return Some(ServiceStatus::Done);
+    }
+    if rollout.canary {
+        return Some(status);
+    }
+    // Normally, the client waits for the cluster to end the rollout. In two cases it cannot:
+    // * A rollout never ends while the slot of a preempted task has no node.
+    // * The cluster does not report failures of a rollout that continues after failures.
+    if service.preempted > 0 || continues_on_failure(service) { None } else { Some(status) }
+}
+
+/// Like `count_reached`, but also counts the completed tasks of a service by itself, because controllers of
+/// version 0.1.0 do not include them in `finished`.
+fn count_reached_or_completed(service: &Service, tasks: &[&Task]) -> u32 {
+    if service.is_job() {
+        return count_reached(service);
+    }
+    count_reached(service).max(service.up_to_date + count_completed(service, tasks))
+}
+
+/// Returns the status of a job that runs by a schedule or on request. `last_run` is the number of its last
+/// run before the change.
+///
+/// A command waits only for a later run that a user has started. For a job with parameters, it waits for no
+/// run at all, because other users start such runs at any time.
 pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
     if !job.parameters().is_empty() {
         return ServiceStatus::Done;
@@ -121,6 +135,8 @@ pub fn count_reached(service: &Service) -> u32 {
     if service.is_job() { service.completed } else { service.up_to_date + service.finished }
 }
 
+/// Returns the message for tasks without a node. If they only wait for another service (`is_wait`), nodes are
+/// not the cause.
 fn explain_unplaced(service: &Service, reason: &str) -> String {
     if service.is_wait() { reason.to_owned() } else { format!("no suitable node: {reason}") }
 }
@@ -173,23 +189,27 @@ fn unplaced_reason(service: &Service) -> Option<&String> {
 /// the nodes or the service. For a global service for which a node may become suitable, `waiting` has the
 /// reason instead.
 fn explain_no_matching_node(service: &Service) -> Option<String> {
-    // Controllers of version 0.1.0 do not send `unplaceable`.
-    let is_empty = is_global(service) && service.desired == 0 && service.running == 0;
-    if !service.unplaceable && !is_empty {
+    // Controllers of version 0.1.0 do not send `unplaceable`. With them, a global service without any tasks
+    // shows that no node matches.
+    let is_global_without_tasks = is_global(service) && service.desired == 0 && service.running == 0;
+    if !service.unplaceable && !is_global_without_tasks {
         return None;
     }
     let reason = unplaced_reason(service)?;
     Some(format!("no node matches: {reason}"))
 }
 
+/// Returns `Pending` for a rollout in progress, and `Failed` for one that is paused or rolled back. Returns
+/// `None` for a completed rollout.
 fn rollout_status(service: &Service, rollout: &Rollout) -> Option<ServiceStatus> {
-    let reason = match (rollout.message.is_empty(), unplaced_reason(service)) {
-        (false, Some(why)) if rollout.state() == Some(RolloutState::Updating) => {
+    let has_message = !rollout.message.is_empty();
+    let reason = match unplaced_reason(service) {
+        Some(why) if has_message && rollout.state() == Some(RolloutState::Updating) => {
             format!(": {}; {}", rollout.message, explain_unplaced(service, why))
         }
-        (false, _) => format!(": {}", rollout.message),
-        (true, Some(why)) => format!(": {}", explain_unplaced(service, why)),
-        (true, None) => String::new(),
+        _ if has_message => format!(": {}", rollout.message),
+        Some(why) => format!(": {}", explain_unplaced(service, why)),
+        None => String::new(),
     };
     match rollout.state()? {
         RolloutState::Updating | RolloutState::RollingBack => {
@@ -245,10 +265,12 @@ fn restart_policy(service: &Service) -> (Option<RestartCondition>, Option<u32>) 
 /// Returns the number of completed tasks of a service that the restart policy does not restart. A job counts
 /// its own.
 fn count_completed(service: &Service, tasks: &[&Task]) -> u32 {
-    if restart_policy(service).0 == Some(RestartCondition::Any) {
+    let (condition, _) = restart_policy(service);
+    if condition == Some(RestartCondition::Any) {
         return 0;
     }
-    // An update that changes only the placement does not replace completed tasks.
+    // Versions that differ only in their placement count as current, because such an update does not replace
+    // completed tasks.
     let is_current = |task: &&&Task| service.is_equivalent_version(task.template);
     let ended =
         tasks.iter().filter(is_current).filter(|task| task.state() == Some(TaskState::Complete)).count();
@@ -269,11 +291,12 @@ fn explain_repeated_failures(
         (_, Some(restarts)) => MAX_SLOT_FAILURES.min(restarts.saturating_add(1)),
         (_, None) => MAX_SLOT_FAILURES,
     };
-    // Failures of other versions do not count, not even if only the placement differs: new tasks may then run
-    // on other nodes. Without restarts, failures before the change count as well.
+    // Only failures of the current version count. Even if only the placement differs, new tasks may run on
+    // other nodes and succeed. Failures from before the change count only if the policy never restarts tasks.
     let is_counted = |task: &&&Task| {
         task.template == service.template && (condition == Some(RestartCondition::None) || !is_old(task))
     };
+    // Number of failures and the latest failed task of each slot.
     let mut failures: BTreeMap<Slot<'_>, (u32, &Task)> = BTreeMap::new();
     for task in tasks.iter().filter(is_counted) {
         // A task that must run permanently has failed if it exits, even with code 0.
@@ -298,9 +321,9 @@ fn explain_repeated_failures(
         message => message,
     };
     let state = if last.state() == Some(TaskState::Complete) { "ended" } else { &last.state };
-    let is_last =
+    let has_no_restarts_left =
         condition == Some(RestartCondition::None) || max_restarts.is_some_and(|restarts| count > restarts);
-    let hint = if is_last { restart_hint(&service.name) } else { String::new() };
+    let hint = if has_no_restarts_left { restart_hint(&service.name) } else { String::new() };
     Some(format!("{} {state}{times}: {reason}{hint}", last.name))
 }
 

@@ -53,12 +53,13 @@ impl Action {
         self.get_texts().0
     }
 
-    /// Returns what the action is, as it continues "you may".
+    /// Returns the description of the action as the end of a sentence "you may ...".
     #[must_use]
     pub fn description(self) -> &'static str {
         self.get_texts().1
     }
 
+    /// Returns the name and the description.
     fn get_texts(self) -> (&'static str, &'static str) {
         match self {
             Action::Read => ("read", "read the state"),

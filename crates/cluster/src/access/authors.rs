@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     level::Level,
-    model::{Author, Delegate, HolderRole, Service, ServiceSpec, Source, Task, expand::has_placeholder},
+    model::{
+        Author, Delegate, HolderRole, Service, ServiceSpec, Source, Task, TemplateVersion,
+        expand::has_placeholder,
+    },
     state::{Candidate, State},
 };
 use wharf_routes::labels::has_route_labels;
@@ -29,7 +32,8 @@ impl Author {
     }
 }
 
-/// Records in a new spec the rights of its writer.
+/// Sets the author of a new spec, whose writer has these `rights`. `previous` is the spec that it replaces,
+/// and `update` says whether the writer has sent the whole spec, or changed only a part.
 pub fn record_author(
     state: &State,
     rights: &Rights,
@@ -38,6 +42,7 @@ pub fn record_author(
     update: SocketUpdate,
 ) {
     if !rights.is_admin() {
+        // Marks the spec, so that its HTTP routes need permits.
         limit_routes(spec);
     }
     if !stores_authors(state) {
@@ -60,9 +65,12 @@ fn stores_authors(state: &State) -> bool {
     state.level() >= Level::SIXTH
 }
 
-/// Returns whether two specs are equal in all settings that are later checked against the author's roles.
+/// Returns whether `new` needs no other rights than `old`: both are equal in all settings that are later
+/// checked against the author's roles, and `new` has no routes that only an admin may have.
 fn needs_same_rights(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let has_routes = |spec: &ServiceSpec| has_route_labels([&spec.template.container.labels, &spec.labels]);
+    // Routes without the mark of `limit_routes` need no permits, so only an admin can have written them.
+    let has_unrestricted_routes = |spec: &ServiceSpec| !has_limited_routes(spec) && has_routes(spec);
     let before = &old.template.container;
     let after = &new.template.container;
     before.mounts == after.mounts
@@ -75,7 +83,7 @@ fn needs_same_rights(old: &ServiceSpec, new: &ServiceSpec) -> bool {
             .map(|file| (file.kind, &file.source))
             .eq(after.files.iter().map(|file| (file.kind, &file.source)))
         && list_container_privileges(before) == list_container_privileges(after)
-        && (has_limited_routes(new) || !has_routes(new))
+        && !has_unrestricted_routes(new)
 }
 
 /// Returns whether the labels of a service may decide what happens in a task, such as the command of a
@@ -85,24 +93,26 @@ pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) 
     service.spec.author.as_ref().is_none_or(|author| check_task_entry(state, author, task).is_ok())
 }
 
-/// Checks that a new task may get a volume, whose name has no placeholders any more. Somebody else may have
-/// created it after the template was accepted.
+/// Checks that a new task (`candidate`) may get the volume `name`, whose placeholders are filled in. Somebody
+/// else may have created this volume after the template was accepted.
 pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &str) -> Result<(), Refusal> {
     let Some((service, author)) = find_author(state, candidate) else { return Ok(()) };
     let stack = find_service_owner(&service.name, &service.spec);
     let rights = author.to_rights();
     let subject = Subject::Volume(name);
     match state.volume(name) {
-        // Without this case, a database would not start again after its stack has lost a permit.
+        // A stack may always use its own volumes. Otherwise, a database would not start again after its stack
+        // has lost a permit.
         Some(volume) if volume.stack.as_deref() == Some(stack) => Ok(()),
         Some(_) => subject.check_access(state, &rights, Action::Deploy, stack, "the task"),
-        // Placeholders can make the name of a volume that another stack is about to create.
+        // Placeholders can produce the name of a volume that another stack is about to create. Stacks name
+        // their volumes `STACK_NAME`, so the name belongs to its longest prefix that is an existing stack or
+        // a stack of the author.
         None => {
             let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
-            // The longest prefix that names an existing stack, or a stack of the author, owns the name.
-            match prefixes
-                .find(|prefix| state.stack(prefix).is_some() || rights.allows(Action::Deploy, prefix))
-            {
+            let name_owner = prefixes
+                .find(|prefix| state.stack(prefix).is_some() || rights.allows(Action::Deploy, prefix));
+            match name_owner {
                 Some(other) if !rights.allows(Action::Deploy, other) => {
                     check_privilege(state, stack, "the task", &subject.to_privilege())
                 }
@@ -122,41 +132,48 @@ fn check_task_entry(state: &State, author: &Author, task: &Task) -> Result<(), R
     let Some(service) = state.service(task.service) else { return Ok(()) };
     let Some(template) = service.templates.get(&task.template_version) else { return Ok(()) };
     let rights = author.to_rights();
-    // A template of a user with no more rights than this author was accepted earlier. It remains accessible
-    // even if an admin has since removed a permit.
+    // If the template's writer had no more rights than this author, entering it gains nothing. It was
+    // accepted earlier, and remains accessible even if an admin has since removed a permit.
     if template.author.as_ref().is_some_and(|other| rights.includes(&other.to_rights())) {
         return Ok(());
     }
     check_entry(state, &rights, service, &template.spec.container)
 }
 
-/// Returns the user who has chosen the names in the template of a task; `None` for an admin.
+/// Returns the service of a new task, and the non-admin user who has chosen the names in its template.
+/// Returns `None` if an admin has chosen them.
 fn find_author<'a>(state: &'a State, candidate: Candidate<'_>) -> Option<(&'a Service, &'a Author)> {
     let service = state.service(candidate.service)?;
-    // Few services have an author, and comparing templates takes long.
+    // Shortcut: few services have an author, and comparing templates takes long.
     if service.spec.author.is_none() && service.templates.values().all(|template| template.author.is_none()) {
         return None;
     }
-    // The candidate has no template version. Search by address first, which is fast, and then by value.
-    let template = if std::ptr::eq(candidate.template, &service.spec.template) {
-        service.templates.get(&service.template_version)
-    } else {
-        let by_address =
-            service.templates.values().find(|template| std::ptr::eq(&*template.spec, candidate.template));
-        by_address.or_else(|| {
-            service.templates.values().rev().find(|template| *template.spec == *candidate.template)
-        })
-    };
+    let template = find_template_version(service, candidate);
     if let Some(author) = template.and_then(|template| template.author.as_ref()) {
         return Some((service, author));
     }
-    // The labels of the service fill placeholders, so their author can choose volumes in an admin's template.
-    let uses_labels = candidate.template.container.volume_names().any(has_placeholder);
-    if uses_labels || template.is_none() { Some((service, service.spec.author.as_ref()?)) } else { None }
+    // The template is an admin's, or is unknown. The author of the current spec still counts if the template
+    // is unknown, or if its volume names have placeholders: these can be filled from the service's labels,
+    // which that author has written.
+    let may_use_labels = candidate.template.container.volume_names().any(has_placeholder);
+    if may_use_labels || template.is_none() { Some((service, service.spec.author.as_ref()?)) } else { None }
+}
+
+/// Returns the stored version of a candidate's template. A candidate has only a reference to the template,
+/// and no version number. So this function compares pointers first, which is fast, and then values.
+fn find_template_version<'a>(service: &'a Service, candidate: Candidate<'_>) -> Option<&'a TemplateVersion> {
+    if std::ptr::eq(candidate.template, &service.spec.template) {
+        return service.templates.get(&service.template_version);
+    }
+    let by_pointer =
+        service.templates.values().find(|template| std::ptr::eq(&*template.spec, candidate.template));
+    by_pointer
+        .or_else(|| service.templates.values().rev().find(|template| *template.spec == *candidate.template))
 }
 
 impl Delegate {
-    /// Returns the current roles. There are none after the account was removed, or the certificate revoked.
+    /// Returns the current roles of a delegate: the user or admin in whose name the cluster acts. There are
+    /// none after the user's account was removed, or the admin's certificate was revoked.
     #[must_use]
     pub fn find_rights(&self, state: &State) -> Rights {
         if self.account.is_none() && state.is_revoked(HolderRole::Admin, &self.admin) {
@@ -167,8 +184,9 @@ impl Delegate {
 }
 
 impl Source {
-    /// Returns the current rights with which a Git source deploys its main stack or the preview of a branch.
-    /// Whoever can push a branch controls its preview, so a preview has no role in another stack.
+    /// Returns the current rights with which a source (a Git repository that the cluster deploys from)
+    /// deploys `stack`. This is either its main stack, which has the source's name, or the preview of another
+    /// branch. Whoever can push a branch controls its preview, so a preview has no role in another stack.
     #[must_use]
     pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
         let rights = self.author.find_rights(state);

@@ -28,12 +28,14 @@ use std::{collections::BTreeMap, sync::Arc};
 /// changes anything else.
 #[must_use]
 pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -> Option<ServiceSpec> {
+    // Apply only the scaling and the restart to the stored spec. The result must then equal `wanted`.
     let mut changed = ServiceSpec::clone(&state.service_named(name)?.spec);
     if let (Mode::Replicated { .. }, Mode::Replicated { .. }) = (changed.mode, wanted.mode) {
         changed.mode = wanted.mode;
     }
     changed.template.restarted = wanted.template.restarted;
-    // The comparison ignores the fields that the cluster or Docker's API fills in.
+    // The cluster or Docker's API fills in these four fields, so they are copied over and cause no
+    // difference.
     let mut compared = ServiceSpec {
         docker_settings: changed.docker_settings.clone(),
         author: changed.author.clone(),
@@ -58,27 +60,28 @@ impl<'a> User<'a> {
         let StackSpec { name: stack, services, volumes, networks, secrets, configs, project: _ } = spec;
         let User { state, rights } = *self;
         rights.check_creation(stack)?;
-        volumes.iter().try_for_each(|(name, volume)| check_volume(state, rights, stack, name, volume))?;
-        networks.iter().try_for_each(|(name, network)| check_network(state, rights, stack, name, network))?;
-        for (kind, files) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
-            files.iter().try_for_each(|(name, file)| {
-                if file.external {
-                    Subject::File(kind, name).check_use(state, rights, stack)
-                } else {
-                    Subject::File(kind, name).check_creation(state, rights, stack)
-                }
-            })?;
+        for (name, volume) in volumes {
+            check_volume(state, rights, stack, name, volume)?;
         }
-        services.iter().try_for_each(|(name, service)| {
+        for (name, network) in networks {
+            check_network(state, rights, stack, name, network)?;
+        }
+        for (kind, files) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
+            for (name, file) in files {
+                if file.external {
+                    Subject::File(kind, name).check_use(state, rights, stack)?;
+                } else {
+                    Subject::File(kind, name).check_creation(state, rights, stack)?;
+                }
+            }
+        }
+        for (name, service) in services {
             let name = ServiceName::new(stack, name);
             self.check_service(Action::Deploy, &name)?;
-            self.check_spec(&name, service)
-        })?;
-        check_routes(
-            state,
-            stack,
-            &services.iter().map(|(name, spec)| (name.as_str(), spec)).collect::<Vec<_>>(),
-        )
+            self.check_spec(&name, service)?;
+        }
+        let named_specs: Vec<_> = services.iter().map(|(name, spec)| (name.as_str(), spec)).collect();
+        check_routes(state, stack, &named_specs)
     }
 
     /// Checks the new spec of a service that changes without the rest of its stack.
@@ -95,8 +98,9 @@ impl<'a> User<'a> {
         self.check_labels(name, spec)
     }
 
-    /// Checks the settings that concern other services: a priority preempts them, and an affinity shows their
-    /// nodes.
+    /// Checks the settings that concern other services. A priority above 0 preempts them, so it needs a
+    /// permit. An affinity reveals on which nodes another service runs, so the user must be allowed to read
+    /// that service's stack.
     fn check_placement(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         let placement = &spec.template.placement;
         if placement.priority > 0 {
@@ -115,8 +119,11 @@ impl<'a> User<'a> {
         })
     }
 
-    /// Checks that new labels of a service do not fill placeholders of a template that the user could not
-    /// have written. Tasks of older templates get the current labels.
+    /// Checks that new labels of a service do not control a template that the user could not have written.
+    ///
+    /// Labels fill placeholders such as `{{.Service.Labels.x}}`, and tasks of older templates get the current
+    /// labels, too. So if a template uses a changed label and still has tasks, it is checked as if the user
+    /// had written it.
     fn check_labels(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         let Some(service) = self.state.service_named(name) else { return Ok(()) };
         for (version, template) in &service.templates {
@@ -167,6 +174,10 @@ impl<'a> User<'a> {
         Subject::File(kind, name).check_creation(self.state, self.rights, find_owner(name, None, labels))
     }
 
+    /// Checks an action on the service with this name, which need not exist.
+    ///
+    /// A missing service belongs to the stack in its name. `RUN_STACK` is the exception: it holds the single
+    /// containers of all users, and their labels say which stack owns them, so the name tells nothing.
     pub(crate) fn check_service(&self, action: Action, name: &ServiceName) -> Result<(), Refusal> {
         match self.state.service_named(name) {
             None if *name.stack != *RUN_STACK => self.rights.check(action, &name.stack),
@@ -182,7 +193,8 @@ impl<'a> User<'a> {
         self.state.service(self.state.task(task)?.service)
     }
 
-    /// Checks an action on a service. The command fails by itself if the service is missing.
+    /// Checks an action on a service that was looked up. If it is missing, a role in any stack suffices,
+    /// because the command then fails by itself.
     pub(crate) fn check_found(&self, action: Action, service: Option<&Arc<Service>>) -> Result<(), Refusal> {
         match service {
             Some(service) => self.rights.check(action, find_service_owner(&service.name, &service.spec)),

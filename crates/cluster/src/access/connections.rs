@@ -48,11 +48,11 @@ impl Reach {
     }
 }
 
-/// Checks that a user may make a controller connect to a server. Without a stack, the permits of all stacks
-/// count in which the user may deploy.
+/// Checks that a user may make a controller connect to a server, and returns the widest reach that a permit
+/// allows. If `stack` is `None`, the permits of all stacks in which the user may deploy count.
 ///
 /// # Errors
-/// When no permit allows it.
+/// When the user lacks the role `deploy`, or no permit allows the server.
 pub fn check_connection(
     state: &State,
     rights: &Rights,
@@ -81,8 +81,8 @@ pub fn check_connection(
 /// Returns the end of an error, with the command that allows a server at any address.
 #[must_use]
 pub fn suggest_connection_permit(rights: &Rights, stack: Option<&str>, host: &str, port: u16) -> String {
-    let own = || rights.list_patterns(Action::Deploy).next().map(ToString::to_string);
-    let stacks = stack.map(str::to_owned).or_else(own).unwrap_or_default();
+    let first_own_pattern = || rights.list_patterns(Action::Deploy).next().map(ToString::to_string);
+    let stacks = stack.map(str::to_owned).or_else(first_own_pattern).unwrap_or_default();
     let host = normalize_host(host);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let privilege = Privilege::new(CONNECT, format!("{host}:{port}"));
@@ -91,6 +91,7 @@ pub fn suggest_connection_permit(rights: &Rights, stack: Option<&str>, host: &st
 
 /// Returns what an entry of a permit allows for a server; `None` if it does not match.
 fn find_reach(entry: &str, host: &str, port: u16) -> Option<Reach> {
+    // The permit `all` acts like the wildcard `connect:*`.
     if entry == "all" {
         return Some(Reach::Public);
     }
@@ -100,6 +101,7 @@ fn find_reach(entry: &str, host: &str, port: u16) -> Option<Reach> {
     }
     let host = normalize_host(host);
     match allowed.strip_prefix('*') {
+        // The ending is `.example.org` for `*.example.org`, and empty for `*`.
         Some(ending) => host.ends_with(ending).then_some(Reach::Public),
         None => (allowed == host).then_some(Reach::Any),
     }
@@ -107,9 +109,10 @@ fn find_reach(entry: &str, host: &str, port: u16) -> Option<Reach> {
 
 /// Parses `HOST[:PORT]`. The host is a name, an address, `*.DOMAIN` or `*`.
 pub(super) fn parse_server(text: &str) -> Option<(String, Option<u16>)> {
-    let is_bare_ipv6 = text.ends_with(']');
+    // In `[::1]`, the last colon is part of the address, and does not begin a port.
+    let is_ipv6_without_port = text.ends_with(']');
     let (host, port) = match text.rsplit_once(':') {
-        Some((host, port)) if !is_bare_ipv6 => (host, Some(port.parse().ok()?)),
+        Some((host, port)) if !is_ipv6_without_port => (host, Some(port.parse().ok()?)),
         _ => (text, None),
     };
     let is_valid = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
@@ -123,6 +126,8 @@ pub(super) fn parse_server(text: &str) -> Option<(String, Option<u16>)> {
     is_valid.then(|| (normalize_host(host), port))
 }
 
+/// Returns the form in which hosts are compared: `Example.org.` becomes `example.org`, and `[::0:1]` becomes
+/// `::1`.
 fn normalize_host(host: &str) -> String {
     let host = host.trim_matches(['[', ']']).trim_end_matches('.');
     host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
@@ -132,12 +137,17 @@ fn normalize_host(host: &str) -> String {
 pub(crate) fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !SPECIAL_NETWORKS.iter().any(|(network, length)| {
+            // The address is in the network if their first `length` bits are equal.
             (address.to_bits() ^ Ipv4Addr::from(*network).to_bits()) >> (32 - length) == 0
         }),
-        // 2000::/3 has the global addresses. The addresses of Teredo and 6to4 contain IPv4 addresses.
         IpAddr::V6(address) => {
             let [first, second, ..] = address.segments();
-            first >> 13 == 1 && first != 0x2002 && (first, second) != (0x2001, 0)
+            // 2000::/3 has the global addresses.
+            let is_global = first >> 13 == 1;
+            // 6to4 and Teredo addresses contain an IPv4 address, which may be private, so they are excluded.
+            let is_6to4 = first == 0x2002;
+            let is_teredo = (first, second) == (0x2001, 0);
+            is_global && !is_6to4 && !is_teredo
         }
     }
 }

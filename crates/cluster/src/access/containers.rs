@@ -13,8 +13,8 @@ use crate::{
 };
 use std::{borrow::Cow, collections::BTreeSet};
 
-/// Checks that a user may run commands in a container of a service, or reach its files. An admin may have
-/// given the container more than the stack's users may have.
+/// Checks that a user may run commands in a container of a service, or reach its files. The role alone does
+/// not suffice, because an admin may have given the container privileges that the stack's users may not have.
 ///
 /// # Errors
 /// When the user lacks the role, or would gain rights.
@@ -34,7 +34,8 @@ pub fn check_entry(
         let stack = &service.name.stack;
         let linked_names = container.shared_namespaces.services().chain(container.exec_in.as_deref());
         let linked = linked_names.filter_map(|name| state.service_named(&ServiceName::new(stack, name)));
-        // Namespaces are shared in both directions.
+        // Namespaces are shared in both directions, so services that join this one's namespaces are
+        // reachable, too.
         let joining = state.services_of(stack).filter(|other| joins_namespace_of(other, service));
         for other in linked.chain(joining).filter(|other| seen.insert(other.id)) {
             waiting.push((other, &other.spec.template.container));
@@ -47,8 +48,8 @@ fn joins_namespace_of(service: &Service, owner: &Service) -> bool {
     service.spec.template.container.shared_namespaces.services().any(|name| *name == *owner.name.service)
 }
 
-/// Checks that a single container has no privilege, object or socket right that the user could not have given
-/// it.
+/// Checks a single container. It must have no privilege, no volume, file or network, and no rights through
+/// Docker's socket that the user could not have given it.
 fn check_container(
     state: &State,
     rights: &Rights,
@@ -60,6 +61,8 @@ fn check_container(
     rights.check(Action::Exec, stack)?;
     let purpose = format!("entering {name}");
     check_privileges(state, stack, &purpose, &list_container_privileges(container))?;
+    // The names in the spec may have placeholders, so the volumes that the tasks really use are checked as
+    // well.
     let declared = container.volume_names().map(Cow::Borrowed);
     let volumes: BTreeSet<Cow<'_, str>> =
         state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).chain(declared).collect();

@@ -14,22 +14,30 @@ use wharf_routes::{
     step::{ForwardAuth, Step},
 };
 
-/// Returns whether the spec of a service has no marks of a non-admin writer.
+/// Returns whether an admin has written the spec of a service. A non-admin writer leaves a mark: an author,
+/// or the label that limits its routes.
 pub(crate) fn is_of_admin(service: &Service) -> bool {
     service.spec.author.is_none() && !has_limited_routes(&service.spec)
 }
 
-/// Returns whether a new name would make an admin's container the service that a middleware asks.
+/// Returns whether a forward-auth middleware would call an admin's `container` if it were renamed to
+/// `new_name`. Returns false for the containers of non-admin users.
+///
+/// Two kinds of middlewares are examined: those in the proxies' Traefik file, and those that admins have
+/// declared with labels in the container's stack.
 pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str) -> bool {
     if !is_of_admin(container) {
         return false;
     }
     let stack = find_service_owner(&container.name, &container.spec);
+    // A container that was created at a node's socket has the suffix `@NODE`, which is no part of its host
+    // name.
     let name = local_name(new_name);
     let names = list_host_names(name, name, stack);
+    let reads_traefik_labels = true;
     let in_stack = list_declaring_services(state)
         .filter(|service| find_service_owner(&service.name, &service.spec) == stack && is_of_admin(service))
-        .filter_map(|service| read_declarations(&service.name.service, &service.spec, true))
+        .filter_map(|service| read_declarations(&service.name.service, &service.spec, reads_traefik_labels))
         .flat_map(|found| found.middlewares);
     let in_file = FileDeclarations::read(&state.proxy_settings().traefik_file).middlewares;
     let calls_new_name = |step: &Step| match step {
@@ -47,8 +55,9 @@ pub(crate) fn find_host(auth: &ForwardAuth) -> &str {
     auth.authority.split(':').next().unwrap_or_default()
 }
 
-/// Returns the names by which a middleware can ask a service, without its aliases. `in_project` is its name
-/// in Docker Compose.
+/// Returns the host names by which a middleware can call a service, without its aliases: `auth`, `auth.shop`
+/// and `shop_auth` for the service `auth` of the stack `shop`. `in_project` is the service's name in its
+/// Compose file, which can differ from `name` for a container of Docker Compose.
 pub(crate) fn list_host_names(name: &str, in_project: &str, stack: &str) -> [String; 3] {
     [name.to_owned(), format!("{in_project}.{stack}"), format!("{stack}_{name}")]
 }

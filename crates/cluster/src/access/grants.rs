@@ -1,4 +1,5 @@
-//! Patterns of stacks and grants of roles: their text and their meaning.
+//! Parses, prints and matches stack patterns and grants. A pattern is a stack's name (`shop`), a prefix with
+//! a star (`team-a-*`), or `*`. A grant is a role for the stacks of a pattern: `deploy:team-a-*`.
 
 use crate::{
     error::InvalidValue,
@@ -16,8 +17,8 @@ impl StackPattern {
         StackPattern("*".to_owned())
     }
 
-    /// Returns whether the pattern includes a stack. [`RUN_STACK`] contains everything that belongs to
-    /// nobody, so `r*` does not include it.
+    /// Returns whether the pattern includes a stack. [`RUN_STACK`] (`run`) contains everything that belongs
+    /// to no other stack, so a prefix such as `r*` does not include it by accident.
     #[must_use]
     pub fn matches(&self, stack: &str) -> bool {
         match self.0.strip_suffix('*') {
@@ -31,7 +32,9 @@ impl StackPattern {
     #[must_use]
     pub fn includes(&self, other: &StackPattern) -> bool {
         match other.0.strip_suffix('*') {
-            Some(longer) => self.0.strip_suffix('*').is_some_and(|prefix| longer.starts_with(prefix)),
+            Some(other_prefix) => {
+                self.0.strip_suffix('*').is_some_and(|prefix| other_prefix.starts_with(prefix))
+            }
             None => self.matches(&other.0),
         }
     }

@@ -4,8 +4,8 @@
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
 //! registries outside of the cluster, need the permit `push:REPOSITORY`.
 //!
-//! The cluster also serves Docker's API. The images of this "endpoint" are shared by all users, so the same
-//! rules apply to `docker tag` and `docker rmi` there.
+//! The cluster also serves Docker's API, at its "Docker endpoint". All users share the images there, so the
+//! same rules apply to `docker tag` and `docker rmi`.
 
 use super::{Action, Privilege, Refusal, Rights, find_service_owner, is_permitted_for};
 use crate::{
@@ -34,7 +34,7 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
     }
     rights.check_anywhere(Action::Deploy)?;
     let (ImageWrite::Push(name) | ImageWrite::Store(name) | ImageWrite::Repository(name)) = write;
-    // Errors contain the name in a command that admins copy.
+    // Errors put the name into a shell command that admins copy, so it must have no special characters.
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
         return Err(Refusal(format!("{name:.200?} is no name of an image that you may write")));
     }
@@ -47,8 +47,8 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
                 "you may not push {name}: {host} is not the cluster's own registry (see: wharf registry ls); {advice}"
             ))
         }),
-        // Docker's clients mean Docker Hub by every name without a registry, also by the names of their own
-        // builds.
+        // A name without a registry formally belongs to Docker Hub, but users also give such names to their
+        // own builds. So these names follow the rules of the cluster's own repositories.
         ImageWrite::Store(_) if host == DOCKER_HUB => check_repository(state, rights, shorten(repository)),
         ImageWrite::Store(_) => Err(Refusal(format!(
             "you may not give or remove the name {name}: only admins change names of other registries, because all stacks \
@@ -57,14 +57,22 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
     }
 }
 
-/// Returns whether a pull may replace an image at the cluster's endpoint of Docker's API, although the caller
-/// may not write its name. Anybody can register `shop` at Docker Hub, so its `shop/web` must not replace the
-/// image that the stack `shop` has built.
+/// Returns whether a pull may replace an image at the cluster's Docker endpoint, although the caller may not
+/// write its name.
+///
+/// This is allowed, except for an image of Docker Hub whose name begins with an existing stack. Anybody can
+/// register `shop` at Docker Hub, so its `shop/web` must not replace the image that the stack `shop` has
+/// built.
 #[must_use]
 pub fn may_refresh_image(state: &State, name: &str) -> bool {
     let (host, repository) = split_name(name);
-    host != DOCKER_HUB
-        || shorten(repository).split_once('/').is_none_or(|(stack, _)| !is_in_use(state, stack))
+    if host != DOCKER_HUB {
+        return true;
+    }
+    match shorten(repository).split_once('/') {
+        Some((stack, _)) => !is_in_use(state, stack),
+        None => true,
+    }
 }
 
 /// Returns the registry that stores the images of the cluster's endpoint of Docker's API, if there is one.
@@ -73,7 +81,8 @@ pub fn find_image_store(state: &State) -> Option<&str> {
     state.cache_registry().or_else(|| Some(&state.registries().find(|registry| registry.default)?.host))
 }
 
-/// Returns the registry and the repository in the name of an image.
+/// Returns the registry and the repository in the name of an image: `ghcr.io` and `shop/web` for
+/// `ghcr.io/shop/web:1`.
 fn split_name(name: &str) -> (&str, &str) {
     let path = explicit_registry(name).map_or(name, |host| &name[host.len() + 1..]);
     (image_registry(name), path.split([':', '@']).next().unwrap_or(path))
@@ -84,7 +93,8 @@ fn shorten(repository: &str) -> &str {
     repository.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(repository)
 }
 
-/// Returns whether a registry belongs to the cluster. Nodes need no login for such a registry.
+/// Returns whether a registry belongs to the cluster: it is the cluster's pull-through cache, or the default
+/// registry if nodes need no login for it.
 #[must_use]
 pub fn is_own_registry(state: &State, host: &str) -> bool {
     host != DOCKER_HUB
@@ -93,6 +103,8 @@ pub fn is_own_registry(state: &State, host: &str) -> bool {
             .is_some_and(|registry| registry.cache || (registry.default && registry.login.is_none()))
 }
 
+/// Checks that a user may write a repository of the cluster. The user must be allowed to deploy the stack
+/// that owns it, or have a permit. Reserved repositories are only for admins.
 fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
     let cause = match repository.split_once('/') {
         Some((first, _)) if is_reserved(first) => {
@@ -115,8 +127,9 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
-/// Returns whether the repositories below this first component are the repositories of the cluster's endpoint
-/// of Docker's API, or copies from another registry (`docker.io`, or `reg_5000` with a port).
+/// Returns whether a first path component is reserved for the cluster itself. `docker` holds the images of
+/// the Docker endpoint. A host name such as `docker.io`, `localhost` or `reg_5000` (for `reg:5000`) holds
+/// copies from another registry.
 fn is_reserved(first: &str) -> bool {
     let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     matches!(first, "docker" | "localhost")
@@ -133,7 +146,8 @@ fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<
         .find(|stack| rights.allows(Action::Deploy, stack) || is_in_use(state, stack))
 }
 
-/// Returns whether there is a stack of this name, or a container of such a project of Compose.
+/// Returns whether a stack of this name exists, or owns a single container, such as one that Docker Compose
+/// has created for a project of this name. Single containers are stored as services of `RUN_STACK`.
 fn is_in_use(state: &State, stack: &str) -> bool {
     state.stack(stack).is_some()
         || state.services_of(RUN_STACK).any(|run| find_service_owner(&run.name, &run.spec) == stack)

@@ -78,14 +78,16 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Checks that a user may create the object in a stack, or replace it.
+    /// Checks that a user may create the object in a stack, or replace it if it exists. A new object must not
+    /// take a name that another stack needs now or may need later.
     pub(super) fn check_creation(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
         rights.check_creation(stack)?;
         if self.find_owner(state).is_some() {
             return self.check_change(state, rights);
         }
         let name = self.get_kind_and_name().1;
-        // Only controllers choose such names, so they need no protection from other stacks.
+        // Only controllers give a secret or config a name with a slash, so no other stack can claim such a
+        // name.
         if matches!(self, Subject::File(..)) && name.contains('/') {
             return Ok(());
         }
@@ -93,9 +95,10 @@ impl<'a> Subject<'a> {
         if let Some(other) = claimed {
             return Err(self.explain(&format!("the name is reserved for stack {other}: choose another one")));
         }
-        // Stacks name their objects STACK_NAME, also those stacks that do not exist yet.
-        let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]).peekable();
-        if prefixes.peek().is_none() || prefixes.any(|prefix| rights.allows(Action::Deploy, prefix)) {
+        // A stack that does not exist yet will also name its objects `STACK_NAME`. So a name with an
+        // underscore must begin with a stack of the user.
+        let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
+        if !name.contains('_') || prefixes.any(|prefix| rights.allows(Action::Deploy, prefix)) {
             return Ok(());
         }
         Err(self.explain(&format!(
@@ -112,6 +115,7 @@ impl<'a> Subject<'a> {
         {
             return Some(find_service_owner(&service.name, &service.spec));
         }
+        // Longer prefixes come first: `shop_eu_data` belongs to `shop_eu` rather than to `shop`.
         let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
         prefixes.find(|stack| state.stack(stack).is_some() || rights.allows(Action::Deploy, stack))
     }
@@ -125,9 +129,13 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Checks that a user may reach the object through a container of a stack. Without a permit for the
-    /// object, the user needs a role in the object's stack, and the object must have no privilege that
-    /// `stack` lacks, such as a directory of the node. `purpose` begins the error message.
+    /// Checks that a user may reach the object through a container of `stack`. `purpose` begins the error
+    /// message.
+    ///
+    /// Either `stack` has a permit for the object itself, or both of these hold:
+    ///
+    /// * The user may take `action` in the object's stack.
+    /// * `stack` has permits for the object's privileges, such as a volume that is a directory of the node.
     pub(super) fn check_access(
         self,
         state: &State,
@@ -143,8 +151,10 @@ impl<'a> Subject<'a> {
                 .map(|network| list_network_privileges(name, &network.spec, state.subnet_pool())),
             Subject::File(..) => None,
         };
-        let is_own = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
-        if is_own && privileges.iter().flatten().all(|privilege| is_permitted(state, stack, privilege)) {
+        let has_role_for_object = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
+        if has_role_for_object
+            && privileges.iter().flatten().all(|privilege| is_permitted(state, stack, privilege))
+        {
             return Ok(());
         }
         check_privileges(state, stack, purpose, &[self.to_privilege()])
@@ -160,7 +170,9 @@ impl<'a> Subject<'a> {
 /// it for the first task.
 fn find_service_mounting<'a>(state: &'a State, volume: &str) -> Option<&'a Arc<Service>> {
     let may_name_volume = |service: &Service, mounted: &str| match mounted.split_once("{{") {
-        // Only an admin's placeholders reserve names. The tasks of a user are checked when they are placed.
+        // A name such as `data-{{.Task.Slot}}` reserves all names that begin with `data-`, but only in an
+        // admin's spec, which has no author. The volumes of a user's tasks are checked when the tasks are
+        // placed (`check_late_volume`).
         Some((prefix, _)) => {
             service.spec.author.is_none() && !prefix.is_empty() && volume.starts_with(prefix)
         }
@@ -179,11 +191,14 @@ pub(super) fn check_references(
     name: &ServiceName,
     container: &ContainerSpec,
 ) -> Result<(), Refusal> {
-    container.volume_names().try_for_each(|volume| check_volume_use(state, rights, stack, name, volume))?;
+    for volume in container.volume_names() {
+        check_volume_use(state, rights, stack, name, volume)?;
+    }
     let networks = container.networks.keys().map(|network| Subject::Network(network));
     let files = container.files.iter().map(|file| Subject::File(file.kind, &file.source));
     networks.chain(files).try_for_each(|subject| subject.check_use(state, rights, stack))?;
-    // Processes in shared namespaces reach the other container's files and sockets.
+    // A process in shared namespaces, or a command with `exec_in`, reaches the other container's files and
+    // sockets. So the user must be allowed to enter that container, in every version of its template.
     for other in container.shared_namespaces.services().chain(container.exec_in.as_deref()) {
         let other = ServiceName::new(&name.stack, other);
         match state.service_named(&other) {
@@ -191,7 +206,8 @@ pub(super) fn check_references(
                 .templates
                 .values()
                 .try_for_each(|template| check_entry(state, rights, service, &template.spec.container))?,
-            // Another user could create a container of this name later.
+            // A standalone container must not refer to a missing container, because another user could create
+            // one of this name later.
             None if container.is_standalone() => {
                 return Err(Refusal(format!("there is no container {other}")));
             }
@@ -213,12 +229,14 @@ fn check_volume_use(
     if !has_placeholder(name) {
         return Subject::Volume(name).check_use(state, rights, stack);
     }
-    // A placeholder without a value stays as it is, and the name becomes part of a path on the node.
+    // A placeholder without a value stays in the name, and the name becomes part of a path on the node. So a
+    // slash is rejected even inside a placeholder.
     if name.contains('/') {
         return Err(
             Subject::Volume(name).explain("a name must not contain a slash, also not in a placeholder")
         );
     }
+    // This placeholder's value is known already, and begins with the stack.
     let name = name.replace("{{.Service.Name}}", &format!("{}_{}", service.stack, service.service));
     let prefix = name.split("{{").next().unwrap_or_default();
     if !prefix.starts_with(&format!("{stack}_")) {
@@ -226,6 +244,7 @@ fn check_volume_use(
             Subject::Volume(&name).explain(&format!("a name with placeholders must begin with {stack}_"))
         );
     }
+    // The placeholders can produce the name of any existing volume with this prefix.
     let matching = state.volumes().filter(|volume| volume.name.starts_with(prefix));
     matching
         .map(|volume| Subject::Volume(&volume.name))
@@ -294,6 +313,7 @@ pub(crate) fn check_network(
 /// stack can read. These users may have created the volume to get at the data. If there are no such users,
 /// two stacks can share a volume by declaring the same name.
 pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(), Refusal> {
+    // Returns whether an account may deploy the stack `owner`, but not the stack of `spec`.
     let has_other_users = |owner: &str| {
         let records = state.access_records(AccessKind::Account);
         let mut all_rights = records.filter_map(|record| match &record.value {
@@ -319,7 +339,8 @@ pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(
     Ok(())
 }
 
-/// Checks that no new volume names the storage of another volume, which would then have two writers.
+/// Checks the volumes that adopt existing storage of a CSI driver by its id (`x-wharf-id`). No other volume
+/// may use the same storage, which would then have two writers.
 pub(crate) fn check_existing_ids<'a>(
     state: &State,
     volumes: impl Iterator<Item = (&'a str, &'a VolumeSpec)>,
@@ -327,15 +348,16 @@ pub(crate) fn check_existing_ids<'a>(
     let mut declared = BTreeSet::new();
     for (name, spec) in volumes.filter(|(_, spec)| !spec.external) {
         let Some(id) = spec.find_existing_id() else { continue };
-        let has_id = |volume: &Volume| {
+        let uses_same_storage = |volume: &Volume| {
+            // The handle has the id of the storage that the driver has provided.
             let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
             volume.spec.driver == spec.driver
                 && (volume.spec.find_existing_id() == Some(id)
                     || handle.is_some_and(|handle| handle.id == id))
         };
-        let is_repeated = !declared.insert((&spec.driver, id));
-        let is_new = !state.volume(name).is_some_and(|volume| has_id(volume));
-        if is_new && (is_repeated || state.volumes().any(|volume| has_id(volume))) {
+        let is_declared_twice = !declared.insert((&spec.driver, id));
+        let is_unchanged = state.volume(name).is_some_and(|volume| uses_same_storage(volume));
+        if !is_unchanged && (is_declared_twice || state.volumes().any(|volume| uses_same_storage(volume))) {
             return Err(Subject::Volume(name).explain(&format!(
                 "another volume has the id {id:.80?} of its x-wharf-id: use that volume with external: true"
             )));
@@ -344,15 +366,19 @@ pub(crate) fn check_existing_ids<'a>(
     Ok(())
 }
 
-/// Adds the label with a stack to a new object that names none, so that its creator may use it. The stack is
-/// the beginning of the object's name (`shop_data`) if the creator may deploy it, or else the first such
-/// stack. Admins get no label.
+/// Assigns a new object to a stack by a label, so that its creator may use it. Does nothing if the labels
+/// already name a stack, or the creator is an admin.
+///
+/// The stack is the beginning of the object's name (`shop` for `shop_data`), if the creator may deploy that
+/// stack. Otherwise it is derived from the first pattern of stacks that the creator may deploy.
 pub fn label_with_stack(rights: &Rights, name: &str, labels: &mut BTreeMap<String, String>) {
     if rights.is_admin() || find_labelled_stack(labels).is_some() {
         return;
     }
     let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
     let named = prefixes.find(|stack| rights.allows(Action::Deploy, stack)).map(str::to_owned);
-    let first = || rights.list_patterns(Action::Deploy).next().map(StackPattern::choose_stack);
-    labels.extend(named.or_else(first).map(|stack| (STACK_LABEL.to_owned(), stack)));
+    let from_first_pattern = || rights.list_patterns(Action::Deploy).next().map(StackPattern::choose_stack);
+    if let Some(stack) = named.or_else(from_first_pattern) {
+        labels.insert(STACK_LABEL.to_owned(), stack);
+    }
 }

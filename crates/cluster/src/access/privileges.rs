@@ -155,9 +155,11 @@ impl Privilege {
                 "{kind:.80?} is nothing that a permit allows; for the list, run: wharf permit add --help"
             )));
         };
-        match (placeholder.is_empty(), value.is_empty()) {
-            (true, false) => Err(InvalidValue(format!("{kind} has no value: write only {kind}"))),
-            (false, true) => Err(InvalidValue(format!(
+        let kind_needs_value = !placeholder.is_empty();
+        let has_value = !value.is_empty();
+        match (kind_needs_value, has_value) {
+            (false, true) => Err(InvalidValue(format!("{kind} has no value: write only {kind}"))),
+            (true, false) => Err(InvalidValue(format!(
                 "{kind} needs a value: write {kind}:{placeholder}, or {kind}:* for all"
             ))),
             _ if kind == CONNECT && parse_server(value).is_none() => Err(InvalidValue(format!(
@@ -173,7 +175,14 @@ impl Privilege {
         }
     }
 
-    /// Returns whether an entry of a permit allows this privilege.
+    /// Returns whether an entry of a permit allows this privilege. Examples of entries:
+    ///
+    /// * `all` allows everything except the objects of other stacks.
+    /// * `KIND:*` allows every value of the kind.
+    /// * `host:*.example.org` allows the host names below this domain.
+    /// * `high-priority:100` allows the priorities up to 100.
+    /// * `bind:/srv/data` allows exactly this path.
+    /// * `volume:shop_*` allows the values with this prefix, and `volume:shop_data` only this value.
     #[must_use]
     pub fn is_allowed_by(&self, entry: &str) -> bool {
         let (kind, value) = entry.split_once(':').unwrap_or((entry, ""));
@@ -194,6 +203,7 @@ impl Privilege {
                 (Ok(wanted), Ok(highest)) if wanted <= highest
             ),
             _ if is_path_kind(kind) => Path::new(value) == Path::new(&self.value),
+            // If the value is a path, as for a backup repository, `..` could lead out of the prefix.
             Some(prefix) => self.value.starts_with(prefix) && !self.value.contains(".."),
             None => value == self.value,
         }
@@ -219,6 +229,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         annotations, hooks, csi_driver, initial_files,
         // These name other objects, which `objects` checks.
         networks: _, files: _, shared_namespaces: _, exec_in: _, socket_account: _,
+        // These need no permit.
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, hostname: _, stop_signal: _,
         stop_grace_period: _, init: _, read_only: _, cap_drop: _, extra_hosts: _, healthcheck: _, block_io: _, dns: _,
         terminal: _, group_add: _, domainname: _, mac_address: _, pull_policy: _, lifecycle: _, joins_ingress: _,
@@ -238,6 +249,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
     let Devices { nodes, rules, requests } = devices;
     let has_host_namespace =
         *host_pid || *host_uts || *host_users || *ipc == IpcMode::Host || *cgroup == CgroupNamespace::Host;
+    // The ulimits `rtprio` and `nice` let processes raise their own scheduling priority.
     let has_priority = has_priority(kernel_settings)
         || ulimits
             .keys()
@@ -264,7 +276,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
             .filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))
             .map(|name| Privilege::new("capability", name)),
     );
-    // In the node's network, every parameter is the node's.
+    // In the node's network namespace, the parameters are those of the node, so none counts as safe.
     let is_safe =
         |name: &&String| SAFE_SYSCTLS.contains(&name.as_str()) && *network_mode != NetworkMode::Host;
     found.extend(sysctls.keys().filter(|name| !is_safe(name)).map(|name| Privilege::new("sysctl", name)));
@@ -294,26 +306,28 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
 fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     match &mount.kind {
         MountKind::Project { source: _, version: _ } => Vec::new(),
-        // All agents that know these mounts keep links within the volume. `objects` checks whose volume it
-        // is.
+        // A directory of the project is stored in a volume, and `objects` checks whose volume it is. Its
+        // subpath needs no permit, because all agents that know such mounts keep links within the volume.
         MountKind::Directory(_) => Vec::new(),
-        // The cluster's Docker socket only gives a container the rights of its creator. A path with a
-        // placeholder does not qualify, because the placeholder's value can lead anywhere, even if `..`
-        // follows it.
+        // The cluster's Docker socket needs no permit, because it only gives a container the rights of its
+        // creator. A path with a placeholder does not qualify, because the placeholder's value can lead
+        // anywhere, even if `..` follows it.
         MountKind::Bind { source, .. }
             if is_cluster_socket(Path::new(source)) && !has_placeholder(source) && !is_filled =>
         {
             Vec::new()
         }
         MountKind::Bind { source, propagation, submounts, create_host_path: _ } => {
+            // Writable submounts and initial files both change the node's files, so they need the permit for
+            // writing.
             let is_read_only = mount.read_only && *submounts != Submounts::Writable && !is_filled;
             let propagates =
                 propagation.as_deref().is_some_and(|mode| !matches!(mode, "" | "private" | "rprivate"));
             let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);
             std::iter::once(path).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
         }
-        // An agent of an earlier version checks the path before the runtime mounts it, and a container can
-        // change it in between.
+        // A subpath needs a permit, because older agents check the path before the runtime mounts it, and a
+        // container can replace it with a link in between.
         MountKind::Volume { name: _, nocopy: _, subpath } => {
             if subpath.is_some() {
                 vec![Privilege::new("volume-subpath", "")]
@@ -334,14 +348,16 @@ fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     }
 }
 
-/// Returns the ports of the node's own services that a container may get.
+/// Returns the reserved ports that a published port or range includes: those below 1024, and those of Wharf
+/// itself.
 fn list_reserved_ports(port: &Port) -> impl Iterator<Item = u16> {
     let range = port.published.map(Into::into).or(port.published_range);
     let is_reserved = |number: &u16| (1..1024).contains(number) || OWN_PORTS.contains(number);
     range.into_iter().flat_map(PortRange::numbers).filter(is_reserved)
 }
 
-/// The node opens the connections and the files of a log driver, so they could lead to its local services.
+/// Returns the privilege that a log driver needs, unless it only writes to the node's usual logs. The node
+/// opens the connections and the files of a log driver, so they could lead to its local services.
 fn find_log_privilege(logging: &LogConfig) -> Option<Privilege> {
     let driver = logging.driver.as_deref().unwrap_or("default");
     let has_safe_options = logging.options.keys().all(|name| SAFE_LOG_OPTIONS.contains(&name.as_str()));
@@ -360,8 +376,9 @@ pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
     if options.keys().all(|name| name == SIZE_OPTION) {
         return Vec::new();
     }
+    // The options `type`, `device` and `o` are arguments of mount(2), as in Docker's `local` driver.
     let option = |name: &str| options.get(name).map_or("", String::as_str);
-    // With these flags, the kernel ignores the type.
+    // With these flags, the kernel ignores the type, and mounts the node's path `device` like a bind mount.
     let ignores_type =
         option("o").split(',').any(|flag| matches!(flag.trim(), "bind" | "rbind" | "move" | "remount"));
     let propagates =
@@ -380,6 +397,8 @@ pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec, pool: Subn
     #[rustfmt::skip]
     let NetworkSpec { driver, subnet, conf_list, internal: _, attachable: _, ipv6: _, encrypted: _, external: _, labels: _, mtu: _ } = spec;
     let mut found = Vec::new();
+    // A subnet needs a permit unless it lies within the cluster's pool. A shorter prefix means a larger
+    // subnet.
     if let Some(subnet) = subnet
         && (subnet.prefix() < pool.prefix() || !pool.overlaps(*subnet))
     {

@@ -28,6 +28,7 @@ pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Op
     }
     let ImageParts { repository, tag, .. } = ImageParts::split(image);
     let prefix = format!("{repository}:{tag}@");
+    // Each pin is the creation time of a template and its digest, so the maximum is the newest one.
     let pins = state.services().filter(|service| !is_of_node_user(service)).filter_map(|service| {
         let template = service.templates.get(&service.template_version)?;
         let digest = template.spec.container.image.strip_prefix(prefix.as_str())?;
@@ -39,8 +40,10 @@ pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Op
     pins.max().map(|(_, digest)| digest)
 }
 
-/// Returns whether a task with this image has to run on a node.
+/// Returns whether a task with this image has to be prepared or run on a node. Tasks of the node's own users
+/// do not count.
 fn has_task_with(state: &State, node: NodeId, image: &str) -> bool {
+    // The load of a node lists its tasks that have not ended.
     let live = state.find_load(node).into_iter().flat_map(|load| &load.tasks);
     live.filter_map(|id| state.task(*id)).any(|task| {
         task.desired <= DesiredState::Running
@@ -49,7 +52,8 @@ fn has_task_with(state: &State, node: NodeId, image: &str) -> bool {
     })
 }
 
-/// Users of a node's own socket have no rights on the cluster.
+/// Returns whether a service is a container that was created at the Docker socket of its node. The users of
+/// that socket have no rights in the cluster.
 fn is_of_node_user(service: &Service) -> bool {
     service.spec.run.is_some_and(|run| run.created_by_node_user)
 }

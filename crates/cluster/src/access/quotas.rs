@@ -89,6 +89,7 @@ const RESOURCES: [Resource; 4] = [
     },
 ];
 
+/// Formats a number of CPUs with up to three decimals, rounded up: 1,500,000,000 becomes `1.5`.
 fn format_cpus(nano_cpus: u64) -> String {
     let thousandths = nano_cpus.div_ceil(1_000_000);
     format!("{}.{:03}", thousandths / 1000, thousandths % 1000)
@@ -109,18 +110,10 @@ impl Quota {
 pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a ServiceName, Usage> {
     let mut usages: BTreeMap<&ServiceName, Usage> = BTreeMap::new();
     for service in state.services().filter(|service| quota.applies_to(&service.name, &service.spec)) {
-        let live =
-            state.tasks_of(service.id).filter(|task| task.node.is_some() && !task.is_final() && !task.lost);
-        // A task that waits for its predecessor to stop uses nothing yet.
-        let live = live
-            .filter(|task| task.desired != DesiredState::Ready)
-            .filter_map(|task| state.template_of(task));
-        let running = live
-            .map(|template| Usage { ports: 0, ..measure_tasks(template, 1) })
-            .fold(Usage::default(), Usage::plus);
-        let usage = measure_declared(state, service).combine(running, u64::max);
+        let usage = measure_declared(state, service).combine(measure_running(state, service), u64::max);
         if usage != Usage::default() {
-            // A removed service may still have the name of a new one.
+            // Usages are added up by name, because a service that is being removed may have the same name as
+            // a new one.
             let sum = usages.entry(&service.name).or_default();
             *sum = sum.plus(usage);
         }
@@ -128,9 +121,23 @@ pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a Servic
     usages
 }
 
+/// Returns what the tasks of a service use on their nodes. Ports are left out, and only counted for the spec.
+fn measure_running(state: &State, service: &Service) -> Usage {
+    // A lost task is on a node that went down, and another task fills its slot.
+    let placed =
+        state.tasks_of(service.id).filter(|task| task.node.is_some() && !task.is_final() && !task.lost);
+    // A task that only has to be `Ready` waits for its predecessor to stop, and uses nothing yet.
+    let started = placed.filter(|task| task.desired != DesiredState::Ready);
+    started
+        .filter_map(|task| state.template_of(task))
+        .map(|template| Usage { ports: 0, ..measure_tasks(template, 1) })
+        .fold(Usage::default(), Usage::plus)
+}
+
 /// Returns the usage that the spec of a service declares, or nothing if the service will start no more tasks.
 fn measure_declared(state: &State, service: &Service) -> Usage {
-    // A container of Docker's API can be started again.
+    // A run is a service with a single task that is never replaced, as from `wharf run`. A standalone
+    // container is a run too, but it can be started again, so it keeps counting.
     let has_ended = service.is_run()
         && !service.is_standalone()
         && state.tasks_of(service.id).all(|task| task.is_final());
@@ -144,9 +151,11 @@ fn measure_declared(state: &State, service: &Service) -> Usage {
 /// Returns the highest usage that a spec can cause, including the additional tasks of a canary.
 fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage {
     let tasks = match spec.mode {
-        // A request must always be able to wake a service.
+        // A service that is scaled to zero until a request wakes it keeps one task in the quota, so that
+        // waking it always succeeds.
         _ if spec.is_asleep() => 1,
-        // A job with a schedule or with parameters can use all its slots at once.
+        // A job runs at most `concurrent` tasks at a time. This does not hold for a job with a schedule or
+        // with parameters (`has_runs`), which can use all its slots at once.
         Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && !spec.has_runs() => {
             completions.min(concurrent).into()
         }
@@ -154,8 +163,8 @@ fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage 
         Mode::Global | Mode::GlobalJob => state.nodes().count() as u64,
     };
     let Some(canary) = &spec.canary else { return measure_tasks(&spec.template, tasks) };
-    // Canaries may run for any time. Until their promotion, new slots get an old version, which may have
-    // higher limits.
+    // A canary may run for any time. Until its promotion, new slots get an old version (the "proven" one),
+    // which may have higher limits. So all slots are counted with the highest limits of the versions in use.
     let mut slots = measure_tasks(&spec.template, tasks);
     if let Some(service) = state.service_named(name) {
         let wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
@@ -165,18 +174,23 @@ fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage 
             slots = slots.combine(measure_tasks(&old.spec, tasks), u64::max);
         }
     }
-    let extra = if spec.template.container.writes_data() {
+    // Canary tasks run in addition to the slots, but add no ports. If they write data, they take the place of
+    // old tasks instead.
+    let writes_data = spec.template.container.writes_data();
+    let canary_tasks = if writes_data {
         0
     } else {
-        canary.count_tasks(u32::try_from(tasks).unwrap_or(u32::MAX), false)
+        canary.count_tasks(u32::try_from(tasks).unwrap_or(u32::MAX), writes_data)
     };
-    slots.plus(Usage { ports: 0, ..measure_tasks(&spec.template, extra.into()) })
+    slots.plus(Usage { ports: 0, ..measure_tasks(&spec.template, canary_tasks.into()) })
 }
 
+/// Returns the usage of this number of tasks of a template. Each counts with the larger of its limit and its
+/// reservation.
 fn measure_tasks(template: &TaskTemplate, tasks: u64) -> Usage {
     let limits = find_limits(&template.resources, &template.container.kernel_settings);
     let reserved = template.resources.reservations;
-    // Each task gets its own number for a port of its node without a fixed one.
+    // A port in host mode without a fixed number gets another number for each task. Other ports count once.
     let count_port =
         |port: &Port| if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 };
     Usage {
@@ -187,11 +201,13 @@ fn measure_tasks(template: &TaskTemplate, tasks: u64) -> Usage {
     }
 }
 
-/// Returns the limits of a container. Both ways to limit its CPU time count, and 0 means unlimited.
+/// Returns the limits of a container, where 0 means unlimited. Its CPU time can be limited in two ways: by
+/// `cpus` in `resources`, and by `cpu_quota` in `settings`. The higher limit counts.
 fn find_limits(resources: &Resources, settings: &KernelSettings) -> Reservation {
     let period = if settings.cpu_period == 0 { DEFAULT_CPU_PERIOD } else { settings.cpu_period };
     let nano_cpus = match u64::try_from(settings.cpu_quota) {
         Ok(quota) => resources.limits.nano_cpus.max(quota.saturating_mul(1_000_000_000) / period),
+        // A negative quota means unlimited.
         Err(_) => 0,
     };
     Reservation { nano_cpus, memory: resources.limits.memory }
@@ -208,16 +224,16 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
         })
         .collect();
     for (name, quota) in state.quotas() {
-        // Start from the present usage, subtract the old specs, and add the new specs.
         let mut affected =
             changed.iter().filter(|(service, spec)| quota.applies_to(service, spec)).peekable();
         if affected.peek().is_none() {
             continue;
         }
+        // Start from the present usage, subtract the old specs, and add the new specs.
         let before = measure_usage(state, quota);
         let mut after = before.clone();
-        // The tasks that this command ends do not count, so that a stack at its limit can replace one service
-        // with another.
+        // The old specs of removed and updated services no longer count, even while their tasks stop. So a
+        // stack at its limit can replace one service with another.
         for event in events {
             if let Event::ServiceRemoving { id, .. } | Event::ServiceUpdated { id, .. } = event
                 && let Some(service) = state.service(*id)
@@ -231,8 +247,9 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
             // A service that lacks the limits which the quota demands can still be scaled down.
             let keeps_template =
                 state.service_named(service).is_some_and(|old| old.spec.template == spec.template);
-            let is_reduced = keeps_template && usage.tasks <= before.get(service).map_or(0, |old| old.tasks);
-            if !is_reduced {
+            let only_scales_down =
+                keeps_template && usage.tasks <= before.get(service).map_or(0, |old| old.tasks);
+            if !only_scales_down {
                 check_has_limits(name, quota, service, spec)?;
             }
             let sum = after.entry(service).or_default();
@@ -248,7 +265,9 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
 pub fn list_missing_limits(quota: &Quota, spec: &ServiceSpec) -> Vec<&'static str> {
     let container = &spec.template.container;
     let limits = find_limits(&spec.template.resources, &container.kernel_settings);
+    // Each entry has the key, the quota's maximum, and the container's limit, where 0 means unlimited.
     let all = [("cpus", quota.nano_cpus, limits.nano_cpus), ("memory", quota.memory, limits.memory)];
+    // A command in another service's container (`exec_in`) has no container that could be limited.
     let missing = all
         .into_iter()
         .filter(|(_, allowed, limit)| allowed.is_some() && *limit == 0 && container.exec_in.is_none());
@@ -286,22 +305,23 @@ impl Resource {
         let sum = |services: &BTreeMap<&ServiceName, Usage>| {
             services.values().map(self.amount).fold(0, u64::saturating_add)
         };
-        let Some(limit) = (self.limit)(quota).filter(|limit| sum(after) > sum(before).max(*limit)) else {
+        let Some(limit) = (self.limit)(quota) else { return Ok(()) };
+        if sum(after) <= limit || sum(after) <= sum(before) {
             return Ok(());
-        };
-        let mut users: Vec<(u64, &ServiceName)> =
+        }
+        let mut consumers: Vec<(u64, &ServiceName)> =
             after.iter().map(|(service, usage)| ((self.amount)(usage), *service)).collect();
-        users.retain(|(amount, _)| *amount > 0);
-        users.sort_by_key(|(amount, _)| std::cmp::Reverse(*amount));
-        let named: Vec<String> = users
+        consumers.retain(|(amount, _)| *amount > 0);
+        consumers.sort_by_key(|(amount, _)| std::cmp::Reverse(*amount));
+        let named: Vec<String> = consumers
             .iter()
             .take(MAX_NAMED)
             .map(|(amount, service)| format!("{service} {}", (self.format)(*amount)))
             .collect();
         let mut list = named.join(", ");
-        if users.len() > MAX_NAMED {
+        if consumers.len() > MAX_NAMED {
             // Writing to a string cannot fail.
-            let _ = write!(list, " and {} more", users.len() - MAX_NAMED);
+            let _ = write!(list, " and {} more", consumers.len() - MAX_NAMED);
         }
         Err(Refusal(format!(
             "quota {name} limits {} to {}, and this change needs {} ({list}); use less, or ask an admin to raise it",
@@ -339,9 +359,11 @@ pub fn check_new_limits(
         resources.unwrap_or(&template.resources),
         settings.unwrap_or(&template.container.kernel_settings),
     );
-    // Both parts can limit the CPU. If the request omits one, the node keeps its value from an earlier
-    // update, which is unknown here.
+    // Both `resources` and `settings` can limit the CPU. If the request has only one of them, the node keeps
+    // the other from an earlier update, which is unknown here. So such a request is refused under a CPU
+    // quota.
     let is_partial = resources.is_some() != settings.is_some();
+    // A limit of 0 means unlimited.
     let rises = |wanted: u64, counted: u64| counted != 0 && (wanted == 0 || wanted > counted);
     let is_exceeded = |quota: &Quota| {
         (quota.nano_cpus.is_some() && (is_partial || rises(wanted.nano_cpus, counted.nano_cpus)))

@@ -17,9 +17,11 @@ pub struct Refusal(pub String);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rights {
     is_admin: bool,
-    /// `None` for an admin, whose requests should not allocate memory for this.
+    /// Roles in stacks. `None` if there are none, as for an admin, so that an admin's requests allocate no
+    /// memory for this.
     grants: Option<Arc<[Grant]>>,
-    /// Rights before `limit_to` has reduced them. A label can give a container less than its creator has.
+    /// Rights before `limit_to` has reduced them, as it does for a container whose label gives it a lower
+    /// role than its creator has. Only `allows_password_labels` reads them.
     unreduced: Option<Arc<Rights>>,
 }
 
@@ -39,9 +41,12 @@ impl Rights {
         account.grants.iter().chain(groups.flatten()).cloned().collect()
     }
 
-    /// Returns the current roles of the owner of something that acts later. `account` is the id of its
-    /// account, and `None` for an admin's certificate. The roles of a login outlast its expiry, because
-    /// people log in only when they need to.
+    /// Returns the current roles of the owner of something that acts later without a request, such as
+    /// deployments from Git. `account` is the id of the owner's account, and `None` for an admin's
+    /// certificate.
+    ///
+    /// A removed or expired account has no roles. The account of a login is the exception: its roles outlast
+    /// its expiry, because people log in only when they need to.
     #[must_use]
     pub fn of_owner(state: &State, account: Option<&str>) -> Self {
         let Some(id) = account else { return Rights::ADMIN };
@@ -136,7 +141,8 @@ impl Rights {
         self.is_admin || (!other.is_admin && other.grants().iter().all(has))
     }
 
-    /// Returns the rights with no role above `highest`.
+    /// Returns these rights with every role lowered to at most `highest`. An admin gets `highest` in all
+    /// stacks.
     #[must_use]
     pub fn limit_to(&self, highest: AccessRole) -> Rights {
         let everywhere =
@@ -146,7 +152,8 @@ impl Rights {
         Rights { unreduced: (reduced != *self).then(|| Arc::new(self.clone())), ..reduced }
     }
 
-    /// Returns the highest role in one stack, and none elsewhere. An admin gets the role deploy.
+    /// Returns rights for this stack only, with the highest role that the caller has there. An admin gets the
+    /// role `deploy`.
     #[must_use]
     pub fn confine_to(&self, stack: &str) -> Rights {
         let roles = self.grants().iter().filter(|grant| grant.stacks.matches(stack)).map(|grant| grant.role);
@@ -157,8 +164,10 @@ impl Rights {
         }
     }
 
-    /// Returns whether the caller may read the hashes of passwords in a stack's labels. Traefik needs them
-    /// with the role view, so a container gets them if its creator does.
+    /// Returns whether the caller may read the password hashes in a stack's labels.
+    ///
+    /// A Traefik container needs these hashes, although its role is usually limited to `view`. So the rights
+    /// before `limit_to` decide: a container may read them if its creator may.
     #[must_use]
     pub fn allows_password_labels(&self, stack: &str) -> bool {
         self.unreduced.as_deref().unwrap_or(self).allows(Action::ReadValues, stack)

@@ -32,7 +32,8 @@ pub fn is_route_label(label: &str) -> bool {
     label.starts_with(ROUTE_LABEL) || is_traefik_label(label)
 }
 
-/// Returns whether a label contains hashes of passwords.
+/// Returns whether a label contains hashes of passwords. The option `usersfile` only names a file, so it is
+/// excluded.
 #[must_use]
 pub fn is_password_label(label: &str) -> bool {
     let label = label.to_ascii_lowercase();
@@ -66,14 +67,15 @@ pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> b
 /// Returns the permits that the host names of a router need. A rule that matches any host needs `host:*`.
 fn list_host_privileges(state: &State, stack: &str, router: &Router) -> impl Iterator<Item = Privilege> {
     let mut hosts = BTreeSet::from_iter(router.rule.find_host_limit().unwrap_or_else(|| vec!["*"]));
-    // The cluster gets certificates for all of these.
+    // The cluster requests certificates for these hosts, so they need permits, too.
     hosts.extend(router.list_certificate_hosts());
     let granted = list_granted_hosts(state, stack);
     hosts.retain(|host| !granted.contains(*host));
     hosts.into_iter().map(|host| Privilege::new("host", host))
 }
 
-/// Checks the routes of new specs in a stack, each with its name within the stack.
+/// Checks that a stack has the permits for the routes of new specs: for their host names, for middlewares of
+/// other stacks, and for ports of the proxies. Each spec comes with its name within the stack.
 pub(super) fn check_routes(
     state: &State,
     stack: &str,
@@ -81,26 +83,12 @@ pub(super) fn check_routes(
 ) -> Result<(), Refusal> {
     let settings = state.proxy_settings();
     check_legacy_rollback(specs)?;
-    let read =
-        |name: &str, spec: &ServiceSpec| read_declarations(name, spec, !settings.ignores_traefik_labels);
-    let new: Vec<Declarations> = specs.iter().filter_map(|(name, spec)| read(name, spec)).collect();
-    let routers = new.iter().flat_map(|found| &found.routers);
+    let declarations: Vec<Declarations> =
+        specs.iter().filter_map(|(name, spec)| read_route_labels(state, name, spec)).collect();
+    let routers = declarations.iter().flat_map(|found| &found.routers);
     let mut needed: Vec<Privilege> =
         routers.flat_map(|router| list_host_privileges(state, stack, router)).collect();
-    // A middleware is borrowed if neither the new specs nor the existing services of the stack declare it.
-    let mut borrowed: BTreeSet<&str> = new
-        .iter()
-        .flat_map(Declarations::list_used_middlewares)
-        .map(|name| split_reference(name).0)
-        .collect();
-    borrowed.retain(|name| !new.iter().any(|found| found.middlewares.contains_key(*name)));
-    if !borrowed.is_empty() {
-        let own = list_declaring_services(state)
-            .filter(|service| find_service_owner(&service.name, &service.spec) == stack);
-        let own: Vec<Declarations> =
-            own.filter_map(|service| read(&service.name.service, &service.spec)).collect();
-        borrowed.retain(|name| !own.iter().any(|found| found.middlewares.contains_key(*name)));
-    }
+    let borrowed = list_borrowed_middlewares(state, stack, &declarations);
     needed.extend(borrowed.into_iter().map(|name| Privilege::new("middleware", name)));
     // Whoever has a port of the proxies gets the requests for all routes.
     let ports = [settings.options.http_port, settings.options.https_port].into_iter();
@@ -110,8 +98,32 @@ pub(super) fn check_routes(
     check_privileges(state, stack, "a route or published port", &needed)
 }
 
-/// Rejects routes without the mark of a user. Below feature level 6, a rollback can return to a template from
-/// a time when only admins had written the service.
+/// Returns the routers and middlewares that the labels of a spec declare.
+fn read_route_labels(state: &State, name: &str, spec: &ServiceSpec) -> Option<Declarations> {
+    read_declarations(name, spec, !state.proxy_settings().ignores_traefik_labels)
+}
+
+/// Returns the names of the middlewares that `new` uses, but that neither `new` nor the existing services of
+/// the stack declare.
+fn list_borrowed_middlewares<'a>(state: &State, stack: &str, new: &'a [Declarations]) -> BTreeSet<&'a str> {
+    // A reference has the form `NAME` or `NAME@PROVIDER`.
+    let references = new.iter().flat_map(Declarations::list_used_middlewares);
+    let mut borrowed: BTreeSet<&str> = references.map(|reference| split_reference(reference).0).collect();
+    borrowed.retain(|name| !new.iter().any(|found| found.middlewares.contains_key(*name)));
+    if !borrowed.is_empty() {
+        let services = list_declaring_services(state)
+            .filter(|service| find_service_owner(&service.name, &service.spec) == stack);
+        let existing: Vec<Declarations> = services
+            .filter_map(|service| read_route_labels(state, &service.name.service, &service.spec))
+            .collect();
+        borrowed.retain(|name| !existing.iter().any(|found| found.middlewares.contains_key(*name)));
+    }
+    borrowed
+}
+
+/// Rejects specs that have routes, but lack the mark of `limit_routes`, so that their routes would need no
+/// permits. A user can get such a spec below feature level 6, by a rollback to a template that an admin has
+/// written.
 fn check_legacy_rollback(specs: &[(&str, &ServiceSpec)]) -> Result<(), Refusal> {
     for (name, spec) in specs {
         if !has_limited_routes(spec) && read_declarations(name, spec, true).is_some() {
@@ -153,38 +165,43 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
         for service in state.services().filter(|service| !service.removing) {
             let stack = find_service_owner(&service.name, &service.spec);
             let template = service.templates.get(&service.template_version);
+            // Only the templates of non-admin users have an author.
             if template.is_some_and(|template| {
                 template.author.is_some() && may_publish(&template.spec.container, port)
             }) {
-                let user = format!(
+                // The error continues with "needs port:80, ...".
+                let purpose = format!(
                     "{} would get the requests for all routes at its published port, so it",
                     service.name
                 );
-                check_privileges(state, stack, &user, &[Privilege::new("port", port.to_string())])?;
+                check_privileges(state, stack, &purpose, &[Privilege::new("port", port.to_string())])?;
             }
         }
     }
     Ok(())
 }
 
-/// Returns the host names that a stack may use without a permit. Only the preview of a Git branch has any: if
-/// an admin has turned previews on, each preview may use the host names of the main stack with its own
-/// prefix.
+/// Returns the host names that a stack may use without a permit.
+///
+/// Only a preview has any: a stack that is deployed from another branch of a main stack's Git repository (its
+/// source). If an admin has set up the source, a preview may use the host names of the main stack, with a
+/// prefix that is derived from its branch.
 pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
     let Some(source) = state.find_source_of_preview(stack) else { return BTreeSet::new() };
     if !source.author.find_rights(state).is_admin() {
         return BTreeSet::new();
     }
+    // The label is the part of the preview's name that stands for its branch.
     let Some(label) = find_preview_label(&source.name, stack) else { return BTreeSet::new() };
-    // The hosts of a service that a user has written would need that user's permits.
+    // Only the services that an admin has written count. The hosts of a user's service depend on permits.
     let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
     let routers: Vec<Router> =
         services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
     let prefix = name_host_prefix(label);
-    let move_host = |host: &str| match host.strip_prefix("*.") {
+    let add_prefix = |host: &str| match host.strip_prefix("*.") {
         Some(domain) => format!("*.{prefix}{domain}"),
         None => format!("{prefix}{host}"),
     };
-    let limits = routers.iter().filter_map(|router| router.rule.find_host_limit()).flatten();
-    limits.chain(routers.iter().flat_map(Router::list_certificate_hosts)).map(move_host).collect()
+    let rule_hosts = routers.iter().filter_map(|router| router.rule.find_host_limit()).flatten();
+    rule_hosts.chain(routers.iter().flat_map(Router::list_certificate_hosts)).map(add_prefix).collect()
 }

@@ -25,10 +25,12 @@ pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Ri
     };
     match (creator, find_highest_role(&container.labels)) {
         (Some(rights), Ok(highest)) => Some(rights.limit_to(highest)),
+        // The account is removed, or the label is invalid, so the container may do nothing.
         _ => Some(Rights::default()),
     }
 }
 
+/// Returns the highest role that the labels allow. Without the label, there is no limit.
 fn find_highest_role(labels: &BTreeMap<String, String>) -> Result<AccessRole, Refusal> {
     let Some(text) = labels.get(ROLE_LABEL) else { return Ok(AccessRole::Admin) };
     AccessRole::from_keyword(text).ok_or_else(|| {
@@ -45,10 +47,12 @@ pub enum SocketUpdate {
     Partial,
 }
 
-/// Sets the account whose rights a new spec has through the socket. `account` is the account of the caller,
-/// and `None` for an admin's certificate. The previous creator stays if the caller has at least the same
-/// rights. So a colleague's deployment replaces no tasks, and an admin's change gives no rights to somebody
-/// else's program.
+/// Sets the account whose rights a new spec has through the socket. `account` and `rights` are those of the
+/// caller; `account` is `None` for an admin's certificate.
+///
+/// The account of the `previous` spec stays if the caller has at least its rights. This has two purposes: a
+/// colleague's deployment does not replace tasks, and an admin's change does not give admin rights to
+/// somebody else's program. Otherwise, the spec gets the caller's account.
 ///
 /// # Errors
 /// When the label with the role is invalid.
@@ -73,6 +77,7 @@ pub fn assign_socket_account(
         previous.map(|spec| &spec.template.container).filter(|container| mounts_socket(container))
     {
         let is_removed = previous.socket_account.as_ref().is_some_and(|id| state.account(id).is_none());
+        // Try the previous account in the new spec, to see which rights the container would have with it.
         spec.template.container.socket_account.clone_from(&previous.socket_account);
         let previous_rights = find_socket_rights(state, &spec.template.container).unwrap_or_default();
         // A full deployment replaces a removed account, which has no rights any more.

@@ -79,6 +79,7 @@ fn find_group_key<'a>(state: &'a State, volume: &'a Volume) -> Option<GroupKey<'
     Some(GroupKey { stack, location, secrets: &policy.secrets, node })
 }
 
+/// Returns the node of a volume, if it has exactly one node, and that node is ready.
 fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
     if volume.nodes.len() != 1 {
         return None;
@@ -87,8 +88,11 @@ fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
     (node.status.state == NodeState::Ready).then_some(node.id)
 }
 
-/// Returns whether the cluster has made a backup in the repository that `volume` finds at a location. A
-/// directory may be another directory on each node.
+/// Returns whether the cluster has made a backup of any volume in the repository that `volume` finds at
+/// `location`. Such a repository must exist, so it is not created again if it is missing.
+///
+/// A repository in a directory may be another directory on each node, so there only volumes on the same nodes
+/// count.
 #[must_use]
 pub fn is_repository_known(state: &State, volume: &Volume, location: &str) -> bool {
     let is_directory = is_directory(location);

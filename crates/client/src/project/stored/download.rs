@@ -26,13 +26,15 @@ impl StoredProject {
         warnings
     }
 
-    /// Removes the file `HEAD` of bare repositories. Git obeys their settings whatever their directory is
-    /// called.
+    /// Removes the file `HEAD` of each bare Git repository in the project, and returns a warning for each.
+    ///
+    /// Git takes any directory with `HEAD` and `objects` (or `commondir`) for a repository, whatever its
+    /// name, and obeys its settings, which can run programs.
     fn disable_repositories(&mut self) -> Vec<String> {
         let entries = &mut self.listing.entries;
-        // The user's file system may ignore case.
+        // Paths are compared in lower case, because the user's file system may ignore case.
         let paths: BTreeSet<PathBuf> = entries.iter().map(|entry| entry.path.to_lowercase().into()).collect();
-        let is_head = |entry: &mut ProjectEntry| {
+        let is_repository_head = |entry: &mut ProjectEntry| {
             let path = PathBuf::from(entry.path.to_lowercase());
             entry.kind() != Kind::Directory
                 && path.ends_with("head")
@@ -41,11 +43,14 @@ impl StoredProject {
         let describe = |entry: ProjectEntry| {
             format!("{} is left out, because Git would take its directory for a repository", entry.path)
         };
-        entries.extract_if(.., is_head).map(describe).collect()
+        entries.extract_if(.., is_repository_head).map(describe).collect()
     }
 
+    /// Returns whether an entry is a symbolic link whose target is outside of the project.
     fn leads_outside(&self, entry: &ProjectEntry) -> bool {
-        // The download is not at the project's former place, so each absolute target is outside.
+        // The download is not at the project's former place, so each absolute target is outside. A relative
+        // target is resolved below an arbitrary root; `resolve` fails with `PermissionDenied` if it leaves
+        // that root or enters `.git`.
         let root = Path::new("/download");
         entry.kind() == Kind::Link
             && (entry.link.starts_with('/')
@@ -60,21 +65,12 @@ impl StoredProject {
         if self.layout.variables.is_empty() {
             return Vec::new();
         }
-        // Find the variables to which the existing env files refer, as `$NAME` or `${NAME}`.
         let mut env_files = self.list_env_files();
         let contents = env_files.iter().filter_map(|path| self.read_file(path).ok());
         let texts: String =
-            contents.map(|content| String::from_utf8_lossy(&content).replace("${", "$") + "\n").collect();
-        let is_name = |c: char| c.is_alphanumeric() || c == '_';
-        let used: BTreeSet<&str> =
-            texts.split('$').skip(1).filter_map(|rest| rest.split(|c| !is_name(c)).next()).collect();
-
-        let mut path = "variables.env".to_owned();
-        let mut number = 1;
-        while self.listing.entries.iter().any(|entry| entry.path.eq_ignore_ascii_case(&path)) {
-            number += 1;
-            path = format!("variables.{number}.env");
-        }
+            contents.map(|content| String::from_utf8_lossy(&content).into_owned() + "\n").collect();
+        let used_by_env_files = list_variable_references(&texts);
+        let path = self.choose_variables_path();
         let mut content = String::new();
         let mut warnings = Vec::new();
         for (name, value) in std::mem::take(&mut self.layout.variables) {
@@ -82,7 +78,7 @@ impl StoredProject {
             if environment.get(&name).is_some_and(|own| *own != value) {
                 warnings
                     .push(format!("your environment has another {name}, which takes precedence over {path}"));
-            } else if used.contains(name.as_str()) && !environment.contains_key(&name) {
+            } else if used_by_env_files.contains(name.as_str()) && !environment.contains_key(&name) {
                 warnings.push(format!(
                     "another env file uses {name}, and does not see {path}; copy its line to that file"
                 ));
@@ -96,24 +92,45 @@ impl StoredProject {
         warnings
     }
 
-    /// Returns the files from which the Compose files get variables, also if nobody has named them.
+    /// Returns an unused name for the env file with the project's variables.
+    fn choose_variables_path(&self) -> String {
+        let mut path = "variables.env".to_owned();
+        let mut number = 1;
+        while self.listing.entries.iter().any(|entry| entry.path.eq_ignore_ascii_case(&path)) {
+            number += 1;
+            path = format!("variables.{number}.env");
+        }
+        path
+    }
+
+    /// Returns the env files from which the Compose files get variables: the named ones, or else `.env` if it
+    /// exists.
     fn list_env_files(&self) -> Vec<String> {
+        // The name of the stack does not matter here.
         let input = self.input("");
-        let shorten = |path: &Path| {
+        let relative_to_root = |path: &Path| {
             let path = input.resolve_path(path);
             path.strip_prefix(self.root()).unwrap_or(&path).to_string_lossy().into_owned()
         };
         match input.named_env_files() {
-            Some(files) => files.iter().map(|path| shorten(path)).collect(),
+            Some(files) => files.iter().map(|path| relative_to_root(path)).collect(),
             None => {
-                let default_file = shorten(Path::new(".env"));
+                let default_file = relative_to_root(Path::new(".env"));
                 if self.read_file(&default_file).is_ok() { vec![default_file] } else { Vec::new() }
             }
         }
     }
 }
 
-/// Returns a value as an env file has to write it.
+/// Returns the names to which a text refers as `$NAME` or `${NAME}`.
+fn list_variable_references(text: &str) -> BTreeSet<String> {
+    let is_name = |c: char| c.is_alphanumeric() || c == '_';
+    let text = text.replace("${", "$");
+    let after_dollar_signs = text.split('$').skip(1);
+    after_dollar_signs.filter_map(|rest| rest.split(|c| !is_name(c)).next()).map(str::to_owned).collect()
+}
+
+/// Quotes and escapes a value for an env file.
 fn quote(value: &str) -> String {
     let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
     format!("\"{}\"", escaped.replace('\n', "\\n").replace('\r', "\\r"))
