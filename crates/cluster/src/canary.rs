@@ -33,9 +33,9 @@ use wharf_units::format_duration;
 
 /// Factor by which a rate of the new version may exceed the rate of the old one.
 const TOLERATED_FACTOR: f64 = 1.25;
-/// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are
-/// filled.
+/// Rate of errors that is tolerated in addition to `TOLERATED_FACTOR`.
 const TOLERATED_ERRORS: f64 = 0.002;
+/// The same for slow answers. It is higher, because a new task is slow until its caches are filled.
 const TOLERATED_SLOW_ANSWERS: f64 = 0.05;
 /// Rate of errors from which a version counts as not working.
 const OUTAGE_ERRORS: f64 = 0.5;
@@ -84,10 +84,12 @@ struct Comparison {
 }
 
 impl Comparison {
+    /// Returns whether the measured rate of the new version is tolerable.
     fn is_within_limit(&self) -> bool {
         self.new.value() <= self.old.value() * TOLERATED_FACTOR + self.tolerance
     }
 
+    /// Returns whether the new version exceeds the limit even if chance has distorted both rates against it.
     fn is_surely_worse(&self) -> bool {
         let (lowest_new, _) = self.new.find_bounds();
         let (_, highest_old) = self.old.find_bounds();
@@ -103,6 +105,8 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
         return None;
     }
     let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
+    // A failed canary is rolled back in the name of the spec's author, who may lack the rights for the
+    // previous template.
     if verdict == CanaryVerdict::Failed
         && let Err(refusal) = check_automatic_rollback(state, service, rollout.from)
     {
@@ -117,7 +121,12 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
     })
 }
 
-/// Returns the verdict, and its explanation for users.
+/// Returns the verdict, and its explanation for users:
+///
+/// * `Failed` as soon as the canary surely has more errors.
+/// * `Failed` if it is surely slower, but only after its full duration and enough requests.
+/// * `Open` while it waits for something: its start, a user, time, figures, or more requests.
+/// * `Passed` otherwise.
 fn decide(
     state: &State,
     service: &Service,
@@ -126,13 +135,15 @@ fn decide(
     now: Timestamp,
 ) -> (CanaryVerdict, String) {
     let Measurements { new, old, is_partial } = measured;
-    let compare = |count: &dyn Fn(&Answers) -> u64, tolerance| {
-        let [new, old] = [new, old].map(|answers| Rate { bad: count(answers), all: answers.requests });
-        Comparison { new, old, tolerance }
+    let compare = |new_bad: u64, old_bad: u64, tolerance: f64| Comparison {
+        new: Rate { bad: new_bad, all: new.requests },
+        old: Rate { bad: old_bad, all: old.requests },
+        tolerance,
     };
+    // `slower[step]` is the number of answers that took longer than `ANSWER_TIMES[step]` milliseconds.
     let step = find_slow_step(old);
-    let errors = compare(&|answers| answers.errors, TOLERATED_ERRORS);
-    let times = compare(&|answers| answers.slower[step], TOLERATED_SLOW_ANSWERS);
+    let errors = compare(new.errors, old.errors, TOLERATED_ERRORS);
+    let times = compare(new.slower[step], old.slower[step], TOLERATED_SLOW_ANSWERS);
     let figures = format!(
         "{} of {} requests failed and {} took over {} (old version: {} of {}, and {})",
         new.errors,
@@ -144,8 +155,9 @@ fn decide(
         times.old.bad
     );
     let start = find_start(state, service);
-    let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
+    let has_run_long_enough = start.is_some_and(|start| start.plus(settings.duration) <= now);
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
+    // An old version that fails most requests is no baseline for answer times.
     let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {
         return (
@@ -153,15 +165,16 @@ fn decide(
             format!("the canary has more errors: {figures}{}", explain_refusals(new)),
         );
     }
-    let can_judge_times = has_lasted && has_enough_requests && are_times_comparable;
+    let can_judge_times = has_run_long_enough && has_enough_requests && are_times_comparable;
     if can_judge_times && times.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));
     }
-    let awaited = if start.is_none() && count_tasks(service) > 0 {
+    // The canary has not failed. It passes unless one of these reasons keeps it waiting.
+    let reason_to_wait = if start.is_none() && count_tasks(service) > 0 {
         "is starting".to_owned()
     } else if let Some(reason) = explain_manual_promotion(state, service) {
         format!("waits for wharf rollout promote {}, because {reason}", service.name)
-    } else if !has_lasted {
+    } else if !has_run_long_enough {
         format!("runs for {}", format_duration(settings.duration.to_duration()))
     } else if *is_partial {
         "waits for the figures of nodes that do not answer".to_owned()
@@ -175,7 +188,7 @@ fn decide(
         return (CanaryVerdict::Passed, format!("the canary has passed: {figures}"));
     };
     let figures = if new.requests > 0 { format!("; {figures}") } else { String::new() };
-    (CanaryVerdict::Open, format!("the canary {awaited}{figures}"))
+    (CanaryVerdict::Open, format!("the canary {reason_to_wait}{figures}"))
 }
 
 /// Explains the errors that no client has seen, because an old task has answered instead.
@@ -188,8 +201,8 @@ fn explain_refusals(new: &Answers) -> String {
     }
 }
 
-/// Returns the position in [`ANSWER_TIMES`] from which an answer is slow: the step after the time within
-/// which the old version answers nine of ten requests.
+/// Returns the index of the threshold in [`ANSWER_TIMES`] above which an answer counts as slow. It is one
+/// step above the first threshold within which the old version answers 90% of its requests.
 fn find_slow_step(old: &Answers) -> usize {
     let usual = old.slower.iter().take_while(|slower| **slower > old.requests / 10).count();
     (usual + 1).min(ANSWER_TIMES.len() - 1)
@@ -230,6 +243,7 @@ pub fn explain_manual_promotion(state: &State, service: &Service) -> Option<&'st
     } else if count_tasks(service) == 0 {
         Some("the service has no replica to spare for a canary")
     } else if settings.min_requests == 0 {
+        // The promotion needs no measured requests, so the canary need not receive any.
         None
     } else if settings.share == 0 {
         Some("its share is 0%")

@@ -3,6 +3,13 @@
 //! Many commands are requests of users. Others are proposed by loops on the leader: the dispatcher, which
 //! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
 //! chooses their nodes.
+//!
+//! Terms in the comments of the commands:
+//!
+//! * A *run* is a service with a single task that is never replaced, as from `wharf run` or `docker run`.
+//! * An *execution* is one start of a job that has a schedule or parameters. Some names call it a run, too.
+//! * A *source* is a Git repository from which the cluster deploys a stack.
+//! * A *project* is the directory of a Compose file, whose files are stored with the stack.
 
 mod envelope;
 mod new_task;
@@ -34,7 +41,8 @@ use std::{
 };
 
 /// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies
-/// a command, and a leader whose followers are silent for an election timeout steps down.
+/// a command, and a leader whose followers are silent for an election timeout steps down. So a command must
+/// be applied quickly.
 pub(crate) const MAX_TASKS_PER_COMMAND: usize = 1000;
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
@@ -98,8 +106,8 @@ pub enum Command {
         /// Version that the record must have; 0 if it must not exist.
         expected_version: u64,
     },
-    /// Removes such a record. Accounts leave a removed group, and the accounts of a removed provider are
-    /// removed, too. (Since feature level 5.)
+    /// Removes a record that `StoreAccess` has created. Accounts leave a removed group, and the accounts of a
+    /// removed provider are removed, too. (Since feature level 5.)
     RemoveAccess { kind: AccessKind, name: String },
 
     /// Adds entries to the audit log that belong to no command. (Since feature level 5.)
@@ -115,7 +123,7 @@ pub enum Command {
         url: String,
         sequence: u64,
     },
-    /// Changes a target of messages, its waiting messages, or a silence. (Since feature level 6.)
+    /// Changes a notification channel, its queued notifications, or a silence. (Since feature level 6.)
     Notify { change: crate::model::NotifyChange },
     /// Records that an identity has a certificate. (Since feature level 5.)
     RecordCertificate {
@@ -178,7 +186,8 @@ pub enum Command {
     /// command is ignored unless the service has this version. (Since feature level 6.)
     RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageCheckResult },
     /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The
-    /// `companions` get it in the same change. (Since feature level 7.)
+    /// `companions` are other services, each with its version, that get the image in the same change. (Since
+    /// feature level 7.)
     UpdateImage {
         service: ServiceId,
         version: u64,
@@ -189,13 +198,14 @@ pub enum Command {
     /// Sets which labels of other tools make services follow new images. (Since feature level 6.)
     SetImageLabels { labels: crate::model::ImageLabels },
 
-    /// Stores the login of a browser, or a link that gives one. (Since feature level 6.)
+    /// Stores a browser's session of the web console, or a one-time link that creates such a session. (Since
+    /// feature level 6.)
     OpenConsoleSession {
         session: crate::model::ConsoleSession,
         /// Hash of the link that is used up. The command is rejected if there is no such link.
         link: Option<String>,
     },
-    /// Ends the login of a browser. (Since feature level 6.)
+    /// Ends a browser's session of the web console. (Since feature level 6.)
     CloseConsoleSession { hash: String },
 
     /// Creates a service for a single task, and the task. (Since feature level 3.)
@@ -307,7 +317,8 @@ pub enum Command {
     },
     /// Lets tasks use the volumes of a hold again. (Since feature level 5.)
     ReleaseVolumes { number: u64 },
-    /// Changes the standby of volumes. (Since feature level 7.)
+    /// Changes the standby of volumes: their copy on a second node, which can take over. (Since feature level
+    /// 7.)
     Standby { change: crate::model::StandbyChange },
     /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one.
     /// (Since feature level 5.)

@@ -54,14 +54,15 @@ impl<'a> CurrentTasks<'a> {
         let candidate = Candidate { template: &template.spec, service: self.service.id, slot: task.slot };
         match task.node.and_then(|node| self.state.node(node)) {
             Some(node) => check_placement_rules(candidate, node).is_ok() && !self.state.breaks_affinity(task),
-            // The scheduler will choose a node by the placement rules of the task's own version. An older
-            // version may have outdated rules.
+            // The task has no node yet. The scheduler will choose one by the placement rules of the task's
+            // own version, which may be outdated. So only a task of the current version matches.
             None => task.template_version == version,
         }
     }
 
-    /// Finds the tasks that exceed a lower `max_replicas_per_node`. Tasks of the current version have
-    /// precedence, then those in the lowest slots, which `tasks_of` returns first.
+    /// Finds the tasks of older versions that exceed the current `max_replicas_per_node`, which an update may
+    /// have lowered. On each node, tasks of the current version are counted first, then those in the lowest
+    /// slots, which `tasks_of` returns first.
     fn find_excess(&self) -> BTreeSet<TaskId> {
         let version = self.service.template_version;
         let max_per_node = self.service.spec.template.placement.max_replicas_per_node as usize;
@@ -74,7 +75,8 @@ impl<'a> CurrentTasks<'a> {
         let (newest, older): (Vec<_>, Vec<_>) = tasks.partition(|task| task.template_version == version);
         let mut excess = BTreeSet::new();
         for task in newest.into_iter().chain(older) {
-            let Some(count) = task.node.map(|node| counts.entry(node).or_default()) else { continue };
+            let Some(node) = task.node else { continue };
+            let count = counts.entry(node).or_default();
             *count += 1;
             if *count > max_per_node && task.template_version != version {
                 excess.insert(task.id);

@@ -46,7 +46,7 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
     if from.template.restarted != to.template.restarted {
         found.push(Difference { setting: "restart".to_owned(), change: "every task is replaced".to_owned() });
     }
-    // Some options are not shown as settings.
+    // `collect_settings` leaves out some options, so a change of only these is reported in general terms.
     if found.is_empty() && from != to {
         found.push(Difference { setting: "options".to_owned(), change: "changed".to_owned() });
     }
@@ -84,7 +84,7 @@ fn describe_changes(name: &str, before: Option<&Setting>, after: Option<&Setting
     }
 }
 
-/// Describes the change of an image. Digests are omitted if the names differ.
+/// Describes the change of an image, without its digest. If only the digest differs, it is another build.
 fn describe_image_change(before: &str, after: &str) -> String {
     let name = |image: &str| image.split_once('@').map_or(image, |(name, _)| name).to_owned();
     if name(before) == name(after) {
@@ -120,16 +120,7 @@ fn describe_list_changes(name: &str, before: &[String], after: &[String]) -> Vec
     let mut added: Vec<&String> = after.iter().filter(|item| !before.contains(item)).collect();
     let mut changes = Vec::new();
     if name == "ports" {
-        // A port of the container that is now published on another port of the node is shown as one change.
-        removed.retain(|old| {
-            let Some((from, target)) = old.rsplit_once(':') else { return true };
-            let is_same_target =
-                |new: &&String| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
-            let Some(at) = added.iter().position(is_same_target) else { return true };
-            let to = added.remove(at).rsplit_once(':').map_or("", |(to, _)| to);
-            changes.push(format!("{from} -> {to}"));
-            false
-        });
+        changes = take_moved_ports(&mut removed, &mut added);
     }
     let joined = |items: &[&String]| items.iter().map(|item| item.as_str()).collect::<Vec<_>>().join(", ");
     if removed.is_empty() && added.is_empty() && changes.is_empty() {
@@ -140,7 +131,23 @@ fn describe_list_changes(name: &str, before: &[String], after: &[String]) -> Vec
     changes
 }
 
-/// Describes the change of a value. A missing value equals a default one.
+/// Takes the ports out of both lists that are only published on another port of the node, and describes each
+/// as one change: a removed `8080:80` and an added `9090:80` become `8080 -> 9090`.
+fn take_moved_ports(removed: &mut Vec<&String>, added: &mut Vec<&String>) -> Vec<String> {
+    let mut changes = Vec::new();
+    removed.retain(|old| {
+        let Some((from, target)) = old.rsplit_once(':') else { return true };
+        let is_same_target = |new: &&String| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
+        let Some(at) = added.iter().position(is_same_target) else { return true };
+        let to = added.remove(at).rsplit_once(':').map_or("", |(to, _)| to);
+        changes.push(format!("{from} -> {to}"));
+        false
+    });
+    changes
+}
+
+/// Describes the change of a value, or returns `None` if there is none. An empty text is a missing value,
+/// which equals a default such as `0` or `false`.
 fn describe_change(before: &str, after: &str) -> Option<String> {
     let is_default = |text: &str| matches!(text, "" | "0" | "0s" | "false");
     match (before.is_empty(), after.is_empty()) {

@@ -5,9 +5,12 @@
 //! the data stays the same for any service, and wherever the project lies. A path within an existing volume
 //! is mounted as a subpath of that volume.
 //!
-//! Many of these paths are never written. So the `Binding` of a volume says when it is tied to a node: when
-//! its first task is placed (`AtStart`), when a node reports a write (`OnWrite`), or separately on each node
-//! (`PerNode`).
+//! The *source* of a mount is its path relative to the project's directory. Many of these paths are never
+//! written. So the `Binding` of a volume says when it is tied to a node: when its first task is placed
+//! (`AtStart`), when a node reports a write (`OnWrite`), or separately on each node (`PerNode`).
+//!
+//! If the project's directory is already on a node, a volume can mount its path there *in place*. That node
+//! is the volume's *origin*, and is stored in `DirectorySpec::node`.
 //!
 //! * `nested`: the volumes that copies and moves have to include
 //! * `rollback`: the volumes that an older template has to mount
@@ -44,23 +47,38 @@ pub struct PathUse<'a> {
     pub is_global: bool,
     /// True if the source is a single file.
     pub is_file: bool,
-    /// True if there is a hint that the service will write there. A wrong hint only ties the volume to a node
-    /// early.
+    /// True if there is a sign that the service will write there, such as a target named `/data`. A wrong
+    /// guess only ties the volume to a node early.
     pub has_sign: bool,
 }
 
 /// Volumes of a stack's relative paths.
 #[derive(Clone, Debug, Default)]
 pub struct Arrangement {
-    /// Names and settings, by path.
-    volumes: BTreeMap<String, (String, DirectorySpec)>,
+    /// Volumes by path.
+    volumes: BTreeMap<String, PathVolume>,
 }
 
-/// Returns the path of `inner` within `outer`. It is empty if they are the same.
+/// Volume of one relative path.
+#[derive(Clone, Debug)]
+struct PathVolume {
+    name: String,
+    spec: DirectorySpec,
+}
+
+/// Volumes that have to be on one node, and the services that link them.
+struct Group<'a> {
+    paths: BTreeSet<&'a str>,
+    services: BTreeSet<&'a str>,
+}
+
+/// Returns the path of `inner` within `outer`: `uploads` for `./app/uploads` in `./app`. It is empty if they
+/// are the same, and `None` if `inner` is not within `outer`.
 #[must_use]
 pub fn find_inner_path<'a>(outer: &str, inner: &'a str) -> Option<&'a str> {
     let rest = inner.strip_prefix(outer)?;
     let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+    // `../../a` begins with `..`, but is outside of it.
     (!rest.split('/').any(|name| name == "..")).then_some(rest)
 }
 
@@ -71,11 +89,15 @@ pub fn list_outer_paths(path: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the name of the volume for a path. Nodes store the data under it, so it must stay the same in
 /// later versions.
+///
+/// A plain path stays readable, with `--` for each slash: `./app/data` becomes `shop_dir.app--data`. Other
+/// paths are shortened and get a hash.
 #[must_use]
 pub fn name_volume(stack: &str, path: &str) -> String {
     if path == "." {
         return format!("{stack}_project.dir");
     }
+    // A name must not contain or border on `--`, which would be mistaken for a slash.
     let is_plain = |name: &str| {
         name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
             && !name.starts_with('-')
@@ -87,7 +109,8 @@ pub fn name_volume(stack: &str, path: &str) -> String {
     if inner.len() <= MAX_PATH_NAME && inner.split('/').all(is_plain) {
         return format!("{stack}_dir.{}", inner.replace('/', "--"));
     }
-    // FNV-1a keeps the other paths apart. No plain path leads to three dashes.
+    // The hash (FNV-1a) keeps the other paths apart. Their names contain three dashes, which the name of a
+    // plain path never does.
     let hash = path.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -95,7 +118,8 @@ pub fn name_volume(stack: &str, path: &str) -> String {
     format!("{stack}_dir.{letters}---{hash:016x}")
 }
 
-/// Returns whether a directory has a node, or a node has its data.
+/// Returns whether a directory may have data: it is tied to a node, has an origin, or a node reports data for
+/// it.
 #[must_use]
 pub fn has_data(state: &State, volume: &Volume) -> bool {
     !volume.nodes.is_empty()
@@ -111,25 +135,28 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
     let mut arrangement = existing.clone();
     for used in uses.iter().filter(|used| used.is_writable && existing.find_path(used.source).is_none()) {
         let spec = DirectorySpec { path: used.source.to_owned(), ..DirectorySpec::default() };
-        arrangement.volumes.insert(spec.path.clone(), (name_volume(stack, used.source), spec));
+        let name = name_volume(stack, used.source);
+        arrangement.volumes.insert(spec.path.clone(), PathVolume { name, spec });
     }
 
-    // A mount uses the volume around its source, and all volumes within its source. Unused volumes are
-    // dropped.
-    let mut users: BTreeMap<String, Vec<&PathUse<'_>>> = BTreeMap::new();
+    // For the path of each volume, find the mounts that reach it. A mount reaches the volume that contains
+    // its source, and all volumes within its source.
+    let mut users_by_path: BTreeMap<String, Vec<&PathUse<'_>>> = BTreeMap::new();
     for used in uses {
+        let containing = arrangement.find_path(used.source).map(str::to_owned);
         let inner = arrangement.list_inner(used.source).into_iter().map(|(_, mount)| mount.source);
-        for path in arrangement.find_path(used.source).map(str::to_owned).into_iter().chain(inner) {
-            users.entry(path).or_default().push(used);
+        for path in containing.into_iter().chain(inner) {
+            users_by_path.entry(path).or_default().push(used);
         }
     }
-    arrangement.volumes.retain(|path, _| users.contains_key(path));
+    arrangement.volumes.retain(|path, _| users_by_path.contains_key(path));
     // Both maps now have the same keys, in the same order.
-    for ((path, users), (_, spec)) in users.iter().zip(arrangement.volumes.values_mut()) {
-        spec.binding =
-            if spec.node.is_some() { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
+    for ((path, users), PathVolume { spec, .. }) in users_by_path.iter().zip(arrangement.volumes.values_mut())
+    {
+        let has_origin = spec.node.is_some();
+        spec.binding = if has_origin { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
     }
-    arrangement.form_groups(&users);
+    arrangement.form_groups(&users_by_path);
     arrangement
 }
 
@@ -138,7 +165,8 @@ fn find_existing_volumes(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Ar
     let mut existing = Arrangement::default();
     for volume in state.list_directory_volumes(stack).filter(|volume| !volume.removing) {
         let Some(spec) = &volume.spec.directory else { continue };
-        // A running task may be about to write there.
+        // The stack declares the volume and still mounts it writable, so a running task may be about to write
+        // there.
         let is_in_use = || {
             state.find_declaring_stack(volume).is_some()
                 && uses
@@ -147,6 +175,7 @@ fn find_existing_volumes(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Ar
         };
         let is_bound = has_data(state, volume);
         if is_bound || is_in_use() {
+            // `arrange` chooses the binding and the group anew. Only a volume with data keeps `AtStart`.
             let binding = if is_bound && spec.binding == Binding::AtStart {
                 Binding::AtStart
             } else {
@@ -154,36 +183,43 @@ fn find_existing_volumes(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Ar
             };
             let spec =
                 DirectorySpec { path: spec.path.clone(), binding, group: String::new(), node: spec.node };
-            existing.volumes.insert(spec.path.clone(), (volume.name.to_string(), spec));
+            existing.volumes.insert(spec.path.clone(), PathVolume { name: volume.name.to_string(), spec });
         }
     }
     existing
 }
 
 /// Decides when the volume of `path` is tied to a node. `users` are the mounts that reach the volume.
+///
+/// * `PerNode` if only global services use it.
+/// * `AtStart` if a write is expected, or several services may exchange files through it.
+/// * Otherwise, it keeps the `previous` binding.
 fn choose_binding(path: &str, users: &[&PathUse<'_>], previous: Binding) -> Binding {
     if users.iter().all(|used| used.is_global) {
         return Binding::PerNode;
     }
-    let has_sign = users
+    let expects_write = users
         .iter()
         .any(|used| used.is_writable && used.has_sign && find_inner_path(path, used.source).is_some());
-    // Services that exchange files would each write to their own copy before the first write is known.
-    let is_shared = users.iter().any(|used| used.service != users[0].service)
+    // Services that exchange files would each write to their own copy before the first write is known, so
+    // they have to start on one node. This is not assumed for a single file, nor with a global service, which
+    // runs on every node.
+    let has_several_services = users.iter().any(|used| used.service != users[0].service);
+    let may_exchange_files = has_several_services
         && !users.iter().any(|used| used.is_global || (used.is_file && used.source == path));
-    if has_sign || is_shared { Binding::AtStart } else { previous }
+    if expects_write || may_exchange_files { Binding::AtStart } else { previous }
 }
 
 impl Arrangement {
     /// Returns the binding of the volume that contains a source.
     #[must_use]
     pub fn find_binding(&self, source: &str) -> Option<Binding> {
-        Some(self.volumes.get(self.find_path(source)?)?.1.binding)
+        Some(self.volumes.get(self.find_path(source)?)?.spec.binding)
     }
 
-    /// Makes the volume with this path the directory that a node has already.
+    /// Makes `node` the origin of the volume with this path, so that it mounts the node's existing directory.
     pub fn set_origin(&mut self, path: &str, node: NodeId) {
-        if let Some((_, spec)) = self.volumes.get_mut(path) {
+        if let Some(PathVolume { spec, .. }) = self.volumes.get_mut(path) {
             spec.binding = Binding::AtStart;
             spec.node = Some(node);
         }
@@ -191,18 +227,18 @@ impl Arrangement {
 
     /// Returns the names and settings of the volumes, sorted by their paths.
     pub fn list_volumes(&self) -> impl DoubleEndedIterator<Item = (&str, &DirectorySpec)> {
-        self.volumes.values().map(|(name, spec)| (name.as_str(), spec))
+        self.volumes.values().map(|volume| (volume.name.as_str(), &volume.spec))
     }
 
-    /// Returns the mount for a source, without the project's files. `None` means that nothing can write
-    /// there.
+    /// Returns the mount of the volume that contains a source. The caller adds the version of the project's
+    /// files. Returns `None` if no volume contains the source, so that nothing can write there.
     #[must_use]
     pub fn find_mount(&self, source: &str) -> Option<DirectoryMount> {
-        let (volume, spec) = self.volumes.get(self.find_path(source)?)?;
+        let PathVolume { name, spec } = self.volumes.get(self.find_path(source)?)?;
         let subpath = find_inner_path(&spec.path, source)?.to_owned();
         Some(DirectoryMount {
             source: source.to_owned(),
-            volume: volume.clone(),
+            volume: name.clone(),
             subpath,
             is_in_place: spec.node.is_some(),
             ..DirectoryMount::default()
@@ -231,6 +267,8 @@ impl Arrangement {
     ) -> Vec<(String, DirectoryMount)> {
         let inner = self.list_inner(source).into_iter();
         let inner = inner.map(|(path, mount)| (format!("{}/{path}", target.trim_end_matches('/')), mount));
+        // Another mount hides the inner one if its target is deeper than `target`, and contains the inner
+        // target.
         let is_hidden = |inner: &str| {
             targets.iter().any(|other| other.len() > target.len() && Path::new(inner).starts_with(other))
         };
@@ -245,28 +283,29 @@ impl Arrangement {
 
     /// Forms groups of `AtStart` volumes that have to be on one node, because they are linked by services
     /// that mount several of them. A group is named after its first path.
-    fn form_groups(&mut self, users: &BTreeMap<String, Vec<&PathUse<'_>>>) {
-        // Paths and services of each group.
-        let mut groups: Vec<(BTreeSet<&str>, BTreeSet<&str>)> = Vec::new();
-        for (path, users) in users {
-            if self.volumes.get(path).is_none_or(|(_, spec)| spec.binding != Binding::AtStart) {
+    fn form_groups(&mut self, users_by_path: &BTreeMap<String, Vec<&PathUse<'_>>>) {
+        let mut groups: Vec<Group<'_>> = Vec::new();
+        for (path, users) in users_by_path {
+            if self.volumes.get(path).is_none_or(|volume| volume.spec.binding != Binding::AtStart) {
                 continue;
             }
+            // The volume forms a new group, which absorbs all groups that share a service with it.
             let mut paths = BTreeSet::from([path.as_str()]);
             let mut services: BTreeSet<&str> = users.iter().map(|used| used.service).collect();
-            let joined: Vec<_> =
-                groups.extract_if(.., |(_, others)| !others.is_disjoint(&services)).collect();
-            for (other_paths, other_services) in joined {
-                paths.extend(other_paths);
-                services.extend(other_services);
+            let linked: Vec<_> =
+                groups.extract_if(.., |group| !group.services.is_disjoint(&services)).collect();
+            for group in linked {
+                paths.extend(group.paths);
+                services.extend(group.services);
             }
-            groups.push((paths, services));
+            groups.push(Group { paths, services });
         }
-        // The volumes of a single service are placed together anyway.
-        for (paths, _) in groups.iter().filter(|(paths, services)| paths.len() > 1 && services.len() > 1) {
-            for path in paths {
-                if let (Some((_, spec)), Some(first)) = (self.volumes.get_mut(*path), paths.first()) {
-                    (*first).clone_into(&mut spec.group);
+        // The volumes of a single service are placed together anyway, so they need no group.
+        for group in groups.iter().filter(|group| group.paths.len() > 1 && group.services.len() > 1) {
+            let Some(group_name) = group.paths.first() else { continue };
+            for path in &group.paths {
+                if let Some(volume) = self.volumes.get_mut(*path) {
+                    (*group_name).clone_into(&mut volume.spec.group);
                 }
             }
         }

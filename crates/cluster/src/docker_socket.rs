@@ -32,13 +32,16 @@ pub fn is_docker_socket(source: &Path) -> bool {
     is_same_path(source, DOCKER_SOCKET)
 }
 
-/// Returns whether `source` leads to `expected`, a path without links.
+/// Returns whether `source` is another spelling of `expected`, an absolute path without links. Only the text
+/// is examined, not the file system.
 fn is_same_path(source: &Path, expected: &str) -> bool {
     let mut path = PathBuf::from("/");
     for component in source.components() {
         match component {
             Component::Normal(name) => path.push(name),
-            Component::ParentDir => drop(path.pop()),
+            Component::ParentDir => {
+                path.pop();
+            }
             Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
         }
     }

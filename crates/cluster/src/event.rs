@@ -1,4 +1,7 @@
 //! Events: the effects of commands. Applying an event cannot fail and needs no decision.
+//!
+//! In the comments, a *source* is a Git repository from which the cluster deploys a stack, and an *execution*
+//! is one start of a job that has a schedule or parameters.
 
 use crate::{
     command::TaskReport,
@@ -46,9 +49,9 @@ pub enum Event {
     AuditRecorded { entry: Box<AuditEntry> },
     /// The server for the audit log was changed, or has accepted more entries.
     AuditServerSet { server: Option<Arc<AuditServer>> },
-    /// A target of messages was added, or its settings or messages have changed.
+    /// A notification channel was added, or its settings or queued notifications have changed.
     TargetRecorded { target: Arc<crate::model::NotifyTarget> },
-    /// A target of messages was removed.
+    /// A notification channel was removed.
     TargetRemoved { name: Arc<str> },
     /// The silences have changed. These are all that have not ended.
     SilencesSet { silences: Vec<Arc<crate::model::Silence>> },
@@ -56,7 +59,7 @@ pub enum Event {
     ProxyRecordStored { record: ProxyRecord },
     /// A certificate for host names was removed.
     SiteCertificateRemoved { issuer: Issuer, name: Arc<str> },
-    /// The record of an identity was created or changed.
+    /// The record of an identity that holds a certificate was created or changed.
     HolderRecorded { holder: Arc<CertificateHolder> },
     /// A rotation of the certificate authority began.
     RotationStarted { rotation: Box<Rotation> },
@@ -93,8 +96,8 @@ pub enum Event {
     ServiceRemoved { id: ServiceId },
     /// The state of a rollout changed.
     RolloutChanged { id: ServiceId, rollout: Rollout },
-    /// A rollback has restored a job, which does not run again. An event before this one has created or
-    /// updated it.
+    /// A job is not to run, because a rollback has only restored it. An earlier event of the same command has
+    /// created or updated the job.
     RunSkipped { id: ServiceId },
     /// A stack was applied with the version to which an automatic rollback has returned this service.
     RollbackAccepted { id: ServiceId },
@@ -114,7 +117,7 @@ pub enum Event {
     /// An admin has chosen which labels make services follow new images.
     ImageLabelsSet { labels: Option<Arc<crate::model::ImageLabels>> },
 
-    /// A new task is the successor in a move of a rebalancing.
+    /// A new task is the successor of a task that a rebalancing moves to another node.
     TaskRebalancing { id: TaskId, step: crate::model::RebalanceMove },
     /// An admin has chosen what the cluster does by itself about the load of its nodes.
     BalanceSet { settings: crate::model::BalanceSettings },
@@ -189,15 +192,18 @@ pub enum Event {
     VolumeDeletionRequested { name: Arc<str>, node: NodeId, copied_by_move: Option<u64> },
     /// A node deleted its data under a volume's name.
     VolumeDeletionConfirmed { name: Arc<str>, node: NodeId },
-    /// A node reported other conflicts of a directory; none if `paths` is empty.
+    /// A node reported the files of a volume that both the project and a container have changed. `paths`
+    /// replaces the node's earlier list.
     VolumeConflictsChanged { name: Arc<str>, node: NodeId, paths: Vec<String> },
     /// The move of a volume started or ended.
     VolumeMoving { name: Arc<str>, moving: Option<VolumeMove> },
-    /// The hold of a volume started or ended.
+    /// A hold, during which no task may use the volume, started or ended.
     VolumeHeld { name: Arc<str>, hold: Option<u64> },
-    /// A volume has joined or left a unit with a standby, or the record of its unit has changed.
+    /// A volume has joined or left a unit (volumes that are copied to a standby node together), or the record
+    /// of its unit has changed.
     StandbyChanged { name: Arc<str>, standby: Option<Arc<crate::model::Standby>> },
-    /// The standby of a volume has become its writer. Without `failover`, nothing was lost.
+    /// The standby node of a volume has taken over from the node `from`. `failover` is `None` if no data was
+    /// lost.
     StandbyPromoted { name: Arc<str>, from: NodeId, failover: Option<Arc<crate::model::Failover>> },
     /// A volume of a CSI driver has got its first task, or its record has changed.
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
@@ -209,7 +215,7 @@ pub enum Event {
     RepositoryChecked { name: Arc<str>, check: crate::model::RepositoryCheck },
     /// The backups of a volume were paused, or go on.
     BackupsPaused { name: Arc<str>, paused: bool },
-    /// A directory of a node belongs to a slot now, or there is another reason for it.
+    /// The directory of a bind mount on a node now belongs to a slot, or the evidence for this has changed.
     DirectoryAssigned { key: DirectoryKey, node: NodeId, evidence: DirectoryEvidence },
     /// A directory belongs to a slot no longer. Its data stays.
     DirectoryReleased { key: DirectoryKey },

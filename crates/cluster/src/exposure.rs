@@ -60,24 +60,28 @@ impl Exposure {
 
     /// Returns whether all IPv4 or all IPv6 addresses may connect.
     fn is_public(&self) -> bool {
+        // A range with the prefix length 0, such as `0.0.0.0/0`, contains all addresses of its family.
         let has_all = |ranges: &Vec<AddressRange>| ranges.iter().any(|range| range.prefix_length() == 0);
         !self.is_local() && self.limit.as_ref().is_none_or(has_all)
     }
 
-    /// Appends the port that follows these ports. Returns false for any other port.
+    /// Extends this range by `next`, if `next` directly follows it and has the same settings. Returns whether
+    /// it did.
     fn append(&mut self, next: &Exposure) -> bool {
         let follows = |own: PortRange, next: PortRange| own.last.checked_add(1) == Some(next.first);
         let has_next_published = match (self.published, next.published) {
             (Some(own), Some(next)) => follows(own, next),
             (own, next) => own == next,
         };
+        // Compares all fields except the port numbers.
         let has_same_settings =
             || *self == Exposure { targets: self.targets, published: self.published, ..next.clone() };
         let is_next = follows(self.targets, next.targets) && has_next_published && has_same_settings();
         if is_next {
             self.targets.last = next.targets.last;
-            self.published =
-                self.published.zip(next.published).map(|(own, next)| PortRange { last: next.last, ..own });
+            if let (Some(own), Some(next)) = (&mut self.published, next.published) {
+                own.last = next.last;
+            }
         }
         is_next
     }
@@ -125,7 +129,8 @@ impl fmt::Display for Exposure {
 fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {
     let mut merged: Vec<Exposure> = Vec::new();
     for port in ports {
-        if !merged.last_mut().is_some_and(|last| last.append(&port)) {
+        let is_appended = merged.last_mut().is_some_and(|last| last.append(&port));
+        if !is_appended {
             merged.push(port);
         }
     }
@@ -147,7 +152,8 @@ pub fn list_opened_ports(before: Option<&ServiceSpec>, after: &ServiceSpec) -> V
     };
     let known = before.map(list_public).unwrap_or_default();
     let is_new = |new: &Exposure| {
-        // A service keeps the number that the cluster has chosen for a port.
+        // A new port without a number matches an old port with any number, because a service keeps the number
+        // that the cluster has chosen.
         !known.iter().any(|old| {
             (old.targets, old.protocol, old.mode, old.address)
                 == (new.targets, new.protocol, new.mode, new.address)

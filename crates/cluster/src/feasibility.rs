@@ -61,7 +61,8 @@ pub fn compute_allocation(
     let namespace_owners = locations.find_namespace_owners(candidate, node)?;
     locations.check(candidate, node, load)?;
     locations.state.check_affinities(candidate, node.id, load)?;
-    // Tasks that will share the namespaces of this one have to run on the same node.
+    // Tasks that will share the namespaces of this one (its "users") have to run on the same node, so their
+    // resources and devices must fit, too.
     let (user_reservation, user_devices) = locations.check_namespace_users(candidate, node, load)?;
     let template = candidate.template;
     let own_reservation = template.resources.reservations;
@@ -110,8 +111,9 @@ fn check_host_ports(
         let is_free = |number: &u16| {
             !load.is_port_taken(*number, port.protocol) && !locations.is_published(*number, port.protocol)
         };
-        // The service's tasks on the node use one port of the range each. The node chooses these ports, so
-        // `load` does not contain them, and as many free ones are skipped.
+        // If the port is a range, each task of the service on this node uses one number of it. The node
+        // chooses these numbers, so `load` does not contain them. The range thus needs more free numbers than
+        // the service has tasks there.
         let used_by_service = if port.published.is_some() { 0 } else { load.count_tasks(candidate.service) };
         if range.numbers().filter(is_free).nth(used_by_service as usize).is_none() {
             return Err(Reason::HostPort(range, port.protocol));

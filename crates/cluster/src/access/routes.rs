@@ -106,7 +106,7 @@ fn read_route_labels(state: &State, name: &str, spec: &ServiceSpec) -> Option<De
 /// Returns the names of the middlewares that `new` uses, but that neither `new` nor the existing services of
 /// the stack declare.
 fn list_borrowed_middlewares<'a>(state: &State, stack: &str, new: &'a [Declarations]) -> BTreeSet<&'a str> {
-    // A reference has the form `NAME` or `NAME@PROVIDER`.
+    // A reference has the form `NAME` or `NAME@file`.
     let references = new.iter().flat_map(Declarations::list_used_middlewares);
     let mut borrowed: BTreeSet<&str> = references.map(|reference| split_reference(reference).0).collect();
     borrowed.retain(|name| !new.iter().any(|found| found.middlewares.contains_key(*name)));

@@ -1,7 +1,8 @@
-//! Layout of the cluster's repository, and the times of the backups of the state.
+//! Layout of the cluster's backup repository, and the times at which the controllers' replicated state is
+//! backed up.
 //!
-//! Whoever has the password of a restic repository can read all of it. So the state and each volume have a
-//! restic repository of their own below the cluster's location, each with another password.
+//! Whoever has the password of a restic repository can read all of it. So the replicated state and each
+//! volume have a restic repository of their own below the cluster's location, each with another password.
 
 use crate::{ids::Timestamp, model::BackupPolicy, state::State};
 
@@ -28,7 +29,8 @@ impl Section<'_> {
     pub fn to_path(self) -> String {
         match self {
             Section::State => "state".to_owned(),
-            // In a location, `@` ends the name of a user. No volume has `=` in its name.
+            // A volume's name can contain `@`, which in a location would end a user name. It is replaced with
+            // `=`, which no volume's name contains, so the paths stay unique.
             Section::Volume(name) => format!("volumes/{}", name.replace('@', "=")),
         }
     }

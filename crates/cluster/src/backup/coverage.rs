@@ -1,5 +1,5 @@
-//! Writes the hint that names the volumes, and the cluster's state, if they have no backup. A missing backup
-//! may be intended, so it is a hint and is not reported as a problem.
+//! Writes a hint for users that lists what has no backup: volumes, and the replicated state of the cluster. A
+//! missing backup may be intended, so it is only a hint, and is not reported as a problem.
 
 use super::has_data;
 use crate::{
@@ -16,11 +16,12 @@ const MAX_NAMED: usize = 3;
 #[must_use]
 pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str) -> Option<String> {
     let is_shown = |volume: &Volume| {
+        // `RUN_STACK` owns everything that belongs to no other stack.
         let owner = Subject::Volume(&volume.name).find_owner(state).unwrap_or(RUN_STACK);
-        // Previews cannot have backups.
-        (stack.is_empty() || owner == stack)
-            && !owner.contains(PREVIEW_MARK)
-            && rights.allows(Action::Read, owner)
+        // A preview is a temporary stack for a Git branch. It cannot have backups, so its volumes are left
+        // out.
+        let is_preview = owner.contains(PREVIEW_MARK);
+        (stack.is_empty() || owner == stack) && !is_preview && rights.allows(Action::Read, owner)
     };
     let volumes = state.volumes().filter(|volume| lacks_backup(volume) && is_shown(volume));
     let names: Vec<&str> = volumes.map(|volume| &*volume.name).collect();
@@ -30,7 +31,8 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
         2..=MAX_NAMED => Some(format!("volumes {}", names.join(", "))),
         count => Some(format!("volumes {} and {} more", names[..MAX_NAMED].join(", "), count - MAX_NAMED)),
     };
-    // A repository is only accepted with a first backup.
+    // The cluster accepts a repository only together with a first backup of the state, so the state has a
+    // backup if there is a repository. Only admins are told, and only in the hint for the whole cluster.
     let lacks_repository = state.cluster_repository().is_none() && rights.is_admin() && stack.is_empty();
     match (lacks_repository, of_volumes) {
         (true, None) => Some("no backup of the cluster's state (see wharf backup --help)".to_owned()),

@@ -1,5 +1,9 @@
 //! Reads the labels with which a service says how its volumes are backed up: the labels of Wharf, and the
 //! labels of offen/docker-volume-backup, stack-back and nautical-backup.
+//!
+//! Labels can ask for a command before or after the data is copied, such as a database dump, and for the
+//! containers to be stopped instead of paused. A service *sleeps* while it is scaled to zero until it is
+//! needed.
 
 use crate::{
     access::may_labels_control,
@@ -17,7 +21,7 @@ const STOP_LABELS: [&str; 4] = [
     "nautical-backup.stop-before-backup",
 ];
 
-/// Time of a command.
+/// Moment of a backup at which a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandTime {
     /// Before the data is copied.
@@ -27,6 +31,7 @@ pub enum CommandTime {
 }
 
 impl CommandTime {
+    /// Returns the labels that can contain the command, in the order of precedence.
     fn labels(self) -> [&'static str; 2] {
         match self {
             CommandTime::Before => ["wharf.backup.before", "docker-volume-backup.archive-pre"],
@@ -78,8 +83,10 @@ pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceN
         .find(|name| state.service_named(name).is_some_and(lacks_task))
 }
 
-/// Returns the services that must not sleep while a volume is copied: services that have to wake for their
-/// command, and services that are awake, because the end of a task would spoil the copy.
+/// Returns the services that must not sleep while a volume is copied:
+///
+/// * services that are asleep, but have to wake to run their command before the copy,
+/// * services that are awake, because the end of a task would spoil the copy.
 #[must_use]
 pub fn list_services_to_keep_awake(state: &State, volume: &str) -> Vec<ServiceId> {
     let needed = list_sleepers(state, volume)
@@ -106,15 +113,16 @@ fn list_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterat
     values.filter(|value| !value.is_empty())
 }
 
-/// Returns whether the containers that use a volume are stopped or only paused while it is copied. This is
-/// the default for a user who has chosen no mode.
+/// Returns whether the containers that use a volume are stopped or only paused while it is copied. They are
+/// stopped if one of `STOP_LABELS` asks for it. This is the default for a user who has chosen no mode.
 #[must_use]
 pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
     let asks_to_stop = |task: &Task| {
         let mut values = STOP_LABELS.iter().filter_map(|label| find_label(state, task, label));
         values.any(|value| !value.eq_ignore_ascii_case("false"))
     };
-    // A service without a task may wake before the copy.
+    // A sleeping service has no task whose labels could be read, but may wake before the copy. So the labels
+    // of its spec count, too.
     let mut waking = list_sleepers(state, volume).filter(|service| !state.has_placed_task(service));
     let is_asked = state.tasks_using_volume(volume).any(|task| asks_to_stop(task))
         || waking.any(|service| {
@@ -123,7 +131,8 @@ pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
     if is_asked { CopyMode::Stop } else { CopyMode::Pause }
 }
 
-/// Returns a label of a task's container or service, unless it is empty.
+/// Returns a label of a task's container or else of its service, unless it is empty. A label of the service
+/// only counts if the user who has written it may enter the task (`may_labels_control`).
 fn find_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a str> {
     let of_container = state.template_of(task).and_then(|template| template.container.labels.get(label));
     let of_service = || {

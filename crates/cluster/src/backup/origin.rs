@@ -23,8 +23,9 @@ pub struct StoredBackup {
     pub by_hand: bool,
 }
 
-/// Returns the names under which a cluster has made backups, the present one first. A cluster that is
-/// restored gets a new name, because the original may still run and use the same repositories.
+/// Returns the names under which a cluster has made backups, the present one first. The first name was the
+/// cluster's id. After each restore, the name is `ID-TIME`, because the original cluster may still run and
+/// use the same repositories.
 #[must_use]
 pub fn list_cluster_names(state: &State) -> Vec<String> {
     let Some(cluster) = state.cluster() else { return Vec::new() };
@@ -40,12 +41,17 @@ impl StoredBackup {
         list_cluster_names(state).first() == Some(&self.cluster) && self.is_since_creation(volume)
     }
 
+    /// Returns whether the backup is not older than the volume. It compares whole seconds, because
+    /// repositories store no milliseconds.
     fn is_since_creation(&self, volume: &Volume) -> bool {
         self.at.0 / 1_000 >= volume.created.0 / 1_000
     }
 
-    /// Returns whether a user may do something with this backup of the volume `name`. The caller checks the
-    /// user's role for the volume itself.
+    /// Returns whether a user may take an action with this backup of the volume `name`.
+    ///
+    /// The caller checks the user's role for the present volume, which suffices for that volume's own
+    /// backups. A backup of an earlier volume with this name, or of another cluster, also needs the role in
+    /// the stack that it was made for.
     #[must_use]
     pub fn is_allowed(&self, state: &State, rights: &Rights, action: Action, name: &str) -> bool {
         let is_of_present_volume = state.volume(name).is_some_and(|volume| self.is_since_creation(volume))
@@ -60,8 +66,9 @@ impl StoredBackup {
     }
 }
 
-/// Before feature level 6, backups did not name their stack. Any prefix of the volume's name may have been
-/// the stack, so the user needs the role in all of them.
+/// Decides about a backup from before feature level 6, which does not name its stack. Volumes are named
+/// `STACK_NAME`, so `shop_eu_data` may have belonged to `shop` or to `shop_eu`, and the user needs the role
+/// in both. A name without an underscore belongs to `RUN_STACK`, the stack of all unowned objects.
 fn is_legacy_backup_allowed(rights: &Rights, action: Action, volume: &str) -> bool {
     let mut stacks = volume.match_indices('_').map(|(end, _)| &volume[..end]).peekable();
     match stacks.peek() {

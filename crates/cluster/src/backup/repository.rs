@@ -51,8 +51,12 @@ impl Repository {
     }
 }
 
-/// Returns the server of an address. It becomes part of a command line, so only characters of names are
-/// allowed.
+/// Returns the server of an SFTP address, as an argument for `ssh`:
+///
+/// * `user@host:/path` gives `user@host`.
+/// * `//user@host:22//path` gives `ssh://user@host:22`.
+///
+/// The result becomes part of a command line, so only the characters of names and addresses are allowed.
 fn parse_destination(address: &str) -> Option<String> {
     let (scheme, (server, path)) = match address.strip_prefix("//") {
         Some(rest) => ("ssh://", rest.split_once('/')?),

@@ -11,14 +11,18 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the backups that no rule of `policy` keeps, the oldest first. `own` are the backups that this
-/// cluster has made of the volume. With a schedule, the rules neither count nor delete backups by hand,
-/// because users make those for a purpose.
+/// cluster has made of the volume.
+///
+/// If the policy has a schedule, the rules neither count nor delete manual backups, because users make those
+/// for a purpose. Without a schedule, the rules apply to manual backups, but each stays for at least
+/// `MIN_AGE`.
 #[must_use]
 pub fn find_expired<'a>(
     policy: &BackupPolicy,
     own: impl IntoIterator<Item = &'a StoredBackup>,
     now: Timestamp,
 ) -> Vec<&'a StoredBackup> {
+    // Without rules, all backups are kept.
     if policy.keep.is_empty() {
         return Vec::new();
     }
@@ -29,14 +33,20 @@ pub fn find_expired<'a>(
     let mut kept = BTreeSet::new();
     for (rule, count) in &policy.keep {
         let mut periods = BTreeSet::new();
+        // `insert` returns true only for the first backup of each period, which is the newest.
         let newest_of_periods = backups.iter().filter(|backup| periods.insert(name_period(rule, backup)));
         kept.extend(newest_of_periods.take(*count as usize).map(|backup| &backup.id));
     }
-    let is_recent = |backup: &StoredBackup| backup.by_hand && now.duration_since(backup.at) < MIN_AGE;
-    backups.into_iter().rev().filter(|backup| !kept.contains(&backup.id) && !is_recent(backup)).collect()
+    let is_recent_manual = |backup: &StoredBackup| backup.by_hand && now.duration_since(backup.at) < MIN_AGE;
+    backups
+        .into_iter()
+        .rev()
+        .filter(|backup| !kept.contains(&backup.id) && !is_recent_manual(backup))
+        .collect()
 }
 
-/// Returns a text that is the same for all backups of which a rule keeps only the newest.
+/// Returns the name of the period of `rule` in which a backup was made, such as `2024 05` for `monthly`. For
+/// the rule `last`, each backup is a period of its own.
 fn name_period(rule: &str, backup: &StoredBackup) -> String {
     let format = match rule {
         "hourly" => "%F %H",

@@ -69,6 +69,7 @@ impl TaskReport {
     /// Returns the level that a controller must support to read this report.
     #[must_use]
     pub fn level(&self) -> Level {
+        // All fields are listed, so that the compiler asks for the level of each new one.
         let TaskReport {
             task: _,
             node: _,
@@ -105,7 +106,9 @@ impl TaskReport {
 
     /// Removes fields that controllers of `level` do not support.
     pub fn lower_to(&mut self, level: Level) {
-        self.unhealthy &= level >= Level::SIXTH;
+        if level < Level::SIXTH {
+            self.unhealthy = false;
+        }
         if level < Level::FIFTH {
             self.node_trouble = false;
             self.never_started = false;
@@ -113,7 +116,9 @@ impl TaskReport {
         }
         if level < Level::FOURTH {
             self.container = None;
-            self.ports.iter_mut().for_each(|port| port.binding = PortBinding::default());
+            for port in &mut self.ports {
+                port.binding = PortBinding::default();
+            }
         }
         if level < Level::THIRD {
             if let Some(exit) = &mut self.exit {

@@ -19,18 +19,18 @@ pub enum SourceChange {
     Set { source: Box<Source> },
     /// Removes a source. Its stacks stay.
     Remove { name: String },
-    /// Records a poll of the repository, which has begun when the source had this version.
+    /// Records the result of a poll of the repository. `version` is the source's version when the poll began.
     RecordLook { name: String, version: u64, look: PollResult },
     /// Stores the keys of SSH servers that the source has met for the first time, as lines of `known_hosts`.
     TrustHosts { name: String, keys: Vec<String> },
-    /// Deploys the wanted commit again, also if it has failed or changes nothing.
+    /// Deploys the commit that the stack should run again, even if it has failed or changes nothing.
     Request { stack: String },
     /// Approves the plan of the deployment with this number.
     Approve { stack: String, number: u64 },
     /// Takes a step of the deployment with this number.
     Advance { stack: String, number: u64, step: Box<DeploymentStep> },
-    /// Deletes what a former preview has left, or forgets the preview, if that is due. (Since feature level
-    /// 7.)
+    /// Deletes what a removed preview has left behind, or forgets that preview, if the time for this has
+    /// come. (Since feature level 7.)
     CleanUp { name: String, stack: String },
 }
 
@@ -84,10 +84,10 @@ pub enum DeploymentStep {
     Apply { prepared: Preparation, command: Box<Command> },
     /// The new tasks work.
     Succeed,
-    /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still
-    /// has this version.
+    /// The new tasks do not work. If `returns_from` is set, and the stack still has this version, the stack
+    /// is rolled back to its state before the deployment.
     Fail { message: String, returns_from: Option<u64> },
-    /// Ends a trial without changing the stack. `outage` is the reason if the stack does not run. (Since
-    /// feature level 7.)
+    /// Ends a trial, the period in which the leader watches whether the new tasks work, without changing the
+    /// stack. `outage` is the reason if the stack does not run. (Since feature level 7.)
     Conclude { outage: Option<String> },
 }

@@ -24,7 +24,8 @@ pub struct Call {
     pub purpose: String,
     /// Node whose agent makes the call.
     pub node: NodeId,
-    /// Task and process id of the plugin. `None` lets the agent confirm that nothing is mounted.
+    /// Task and process id of the plugin. `None` only for `Unmount` on a node without a plugin, whose agent
+    /// then confirms that nothing is mounted.
     pub plugin: Option<(TaskId, u32)>,
     /// Name under which the volume or snapshot is requested from the driver.
     pub key: String,
@@ -40,8 +41,8 @@ pub struct Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants explain their fields")]
 pub enum Action {
-    /// Creates a volume in `place` or a snapshot. `for_node` has a task that waits for the volume in this
-    /// place.
+    /// Creates a volume or a snapshot in `place`, a topology such as a zone. `for_node` is a node in this
+    /// place whose task waits for the volume.
     Create { origin: CsiOrigin, place: Topology, for_node: Option<NodeId> },
     /// Deletes a volume or a snapshot.
     Delete { origin: CsiOrigin },
@@ -82,7 +83,7 @@ pub enum ErrorKind {
 }
 
 impl Call {
-    /// Records that the call may have had its effect. The result must be stored before the call is made.
+    /// Records that the call may take effect. The changed record must be stored before the call is made.
     pub fn record_start(&self, csi: &mut CsiVolume) {
         match &self.action {
             Action::Create { place, .. } => {
@@ -131,7 +132,8 @@ impl Call {
                 change_attachment(csi, *node, |attachment| attachment.context = Some(answer.context.clone()));
             }
             Action::Mount { tasks, .. } => change_attachment(csi, self.node, |attachment| {
-                // A task that was admitted during the call needs another call.
+                // A task that was added to the attachment during the call is unknown to the agent. Leaving
+                // `mounted_by` empty causes another `Mount` call for it.
                 let covers_all_tasks = attachment.tasks.is_subset(tasks);
                 attachment.mounted_by = if covers_all_tasks { self.plugin } else { None };
             }),
@@ -147,25 +149,30 @@ impl Call {
         }
     }
 
+    /// Stores the error for users. If the driver lacks capacity for a node, tasks avoid that node for a
+    /// while.
     fn record_failure(&self, csi: &mut CsiVolume, error: &CallError, now: Timestamp) {
         let reason = || error.message.clone();
         csi.failures.insert(self.purpose.clone(), reason());
-        let refused_node = match &self.action {
-            // An earlier request with other settings has created the volume, so the record must stay until it
-            // is deleted.
+        // The node for which the call was made, if it was to create or attach the volume.
+        let affected_node = match &self.action {
+            // An earlier request with other settings has created the volume. So `requested` stays set, unlike
+            // in the next case, and the volume can be deleted later.
             Action::Create { origin: CsiOrigin::Empty, .. } if error.kind == ErrorKind::Exists => {
                 let advice = "an earlier attempt has created it: return to its settings";
                 csi.failures.insert(self.purpose.clone(), format!("{} ({advice})", error.message));
                 None
             }
-            // The specification says that these errors create nothing. `NotFound` concerns the source of the
-            // data.
+            // The CSI specification says that after these errors nothing was created, so there is nothing to
+            // delete later. `NotFound` here refers to the source of the data.
             Action::Create { for_node, .. } if error.kind != ErrorKind::Temporary => {
                 self.change_object(csi, |object| {
                     if object.handle.is_none() {
                         object.requested = None;
                     }
                 });
+                // If the call was for a snapshot or a restore, the job that waits for it must learn of the
+                // refusal.
                 let copy = csi.copies.values_mut().find(|copy| copy.object.key == self.key);
                 if let Some(copy) = copy.filter(|copy| copy.state == CsiCopyState::Pending) {
                     copy.state = CsiCopyState::Refused(reason());
@@ -175,7 +182,7 @@ impl Call {
             Action::Attach { node, .. } => Some(*node),
             _ => None,
         };
-        if let Some(node) = refused_node
+        if let Some(node) = affected_node
             && error.kind == ErrorKind::NoRoom
         {
             csi.refusals.insert(node, CsiRefusal { reason: reason(), until: now.plus(REFUSAL_TIME) });

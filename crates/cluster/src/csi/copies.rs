@@ -17,8 +17,8 @@ use crate::{
 /// and SMB ignore the case of `subDir`.
 const FIXED_DIRECTORY_OPTIONS: [&str; 2] = ["subDir", "path"];
 
-/// Returns the option because of which a new volume with these settings would be in the directory of the
-/// present one.
+/// Returns the name of the option that fixes the volume's directory, if it has one. A new volume with the
+/// same options would then be in the directory of the present one.
 pub(super) fn find_fixed_directory(spec: &VolumeSpec) -> Option<&str> {
     let is_fixed = |key: &str| FIXED_DIRECTORY_OPTIONS.iter().any(|option| option.eq_ignore_ascii_case(key));
     spec.options.iter().find(|(key, value)| is_fixed(key) && !value.is_empty()).map(|(key, _)| key.as_str())
@@ -37,6 +37,7 @@ pub fn add_snapshot(csi: &mut CsiVolume, name: &str, now: Timestamp) -> Result<(
 fn add_copy(csi: &mut CsiVolume, name: &str, origin: CsiOrigin, now: Timestamp) -> Result<(), Obstacle> {
     check_name_is_free(csi, name)?;
     let create_key = if origin.is_snapshot() { create_plain_key } else { create_volume_key };
+    // The record's identity and revision and the time make the key, the object's name in the driver, unique.
     let key = create_key(name, &format!("{} {} {}", csi.identity, csi.revision, now.0));
     let object = CsiObject { key, origin, requested: None, handle: None };
     csi.copies.insert(name.to_owned(), CsiCopy { object, created: now, state: CsiCopyState::Pending });
@@ -76,11 +77,13 @@ pub fn start_restore(
     let handle = object.handle.as_ref().filter(|handle| !handle.is_incomplete);
     let handle = handle
         .ok_or_else(|| Obstacle(format!("has no complete snapshot {snapshot} yet; try again later")))?;
-    // A volume that an earlier restore has replaced is complete already, and is only swapped back.
+    // This copy is a whole volume that an earlier restore has replaced. It only needs to be swapped back.
     if !object.origin.is_snapshot() {
         check_name_is_free(csi, previous)?;
         return Ok(snapshot.to_owned());
     }
+    // The new volume is stored under the name `previous` until `finish_restore` swaps it with the present
+    // one.
     add_copy(csi, previous, CsiOrigin::FromSnapshot(handle.id.clone()), now)?;
     Ok(previous.to_owned())
 }
@@ -105,7 +108,10 @@ pub fn finish_restore(
     csi.copies.remove(source);
     let object = std::mem::replace(&mut csi.storage, restored);
     csi.copies.insert(previous.to_owned(), CsiCopy { object, created: now, state: CsiCopyState::Kept });
-    // The remaining attachments belong to the replaced volume.
-    csi.attachments.values_mut().for_each(|attachment| attachment.is_leaving = true);
+    // The remaining attachments belong to the replaced volume, so they must end before a node gets the new
+    // one.
+    for attachment in csi.attachments.values_mut() {
+        attachment.is_leaving = true;
+    }
     Ok(())
 }

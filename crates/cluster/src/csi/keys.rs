@@ -1,15 +1,18 @@
-//! Names of volumes and snapshots in a driver. Storage services allow about 63 letters, digits and dashes.
+//! Keys: the names under which volumes and snapshots are created in a CSI driver. Storage services allow
+//! about 63 letters, digits and dashes.
 
 /// Lengths of the part of a key that users recognize.
 const MAX_NAME_IN_VOLUME_KEY: usize = 22;
 const MAX_NAME_IN_PLAIN_KEY: usize = 32;
 
-/// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. Volumes of Kubernetes begin like this, and
-/// some drivers, such as the driver of `JuiceFS`, silently keep the data of all others.
+/// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. The names of Kubernetes volumes begin like
+/// this. Some drivers, such as that of `JuiceFS`, rely on it: they silently fail to delete the data of other
+/// volumes.
 pub(super) fn create_volume_key(name: &str, unique: &str) -> String {
     let first = hash(unique);
+    // Two hashes of 64 bits give the 32 hexadecimal digits of a UUID.
     let digits = format!("{first:016x}{:016x}", hash(&format!("{first} {unique}")));
-    // The 4 and the 8 are the version and the variant of a random UUID.
+    // The digits 12 and 16 are replaced with 4 and 8, the version and the variant of a random UUID.
     let [a, b, c, d, e] = [0..8, 8..12, 13..16, 17..20, 20..32].map(|range| &digits[range]);
     let key = format!("pvc-{a}-{b}-4{c}-8{d}-{e}-{}", simplify(name, MAX_NAME_IN_VOLUME_KEY));
     key.trim_end_matches('-').to_owned()

@@ -4,7 +4,7 @@
 //!
 //! `Planner` works on a copy of the record, in three phases:
 //!
-//! 1. `admission` decides which tasks may use the volume.
+//! 1. `admission` decides which tasks may use the volume, and returns the nodes of those that still wait.
 //! 2. `attachments` attaches and mounts the volume on their nodes, and undoes that on other nodes.
 //! 3. `objects` creates and deletes the volume and its snapshots.
 //!
@@ -61,6 +61,7 @@ impl Plan {
     }
 }
 
+/// State of planning one volume. Its phases are in the submodules.
 struct Planner<'a> {
     state: &'a State,
     volume: &'a Volume,
@@ -70,7 +71,7 @@ struct Planner<'a> {
     now: Timestamp,
     /// The record with the changes that need no call.
     csi: CsiVolume,
-    /// Tasks that have to be replaced on another node.
+    /// Tasks whose node cannot get the volume. They are stopped, so that they are replaced on another node.
     misplaced: Vec<TaskId>,
     plan: Plan,
 }
@@ -96,8 +97,10 @@ pub fn plan_volume(
     planner.plan_attachments(&waiting);
     let is_deleted = planner.plan_objects(&waiting, has_job);
     let Planner { mut csi, misplaced, mut plan, .. } = planner;
+    // Errors of calls that are no longer needed are forgotten.
     csi.failures.retain(|purpose, _| plan.calls.iter().any(|call| call.purpose == *purpose));
     let name = || volume.name.to_string();
+    // A plan has only one command. The volume is planned again after it, so the other changes are not lost.
     plan.command = if !misplaced.is_empty() {
         let tasks = misplaced.into_iter().map(|task| (task, DesiredState::Shutdown)).collect();
         Some(Command::SetDesired { tasks })
@@ -123,11 +126,14 @@ pub fn explain_task(state: &State, task: &Task) -> Option<String> {
         let volume = state.volume(name)?;
         let csi = volume.csi.as_ref()?;
         let attachment = csi.attachments.get(&node);
-        if attachment.is_some_and(|own| own.tasks.contains(&task.id) && own.mounted_by.is_some()) {
+        let is_mounted_for_task = attachment
+            .is_some_and(|attachment| attachment.tasks.contains(&task.id) && attachment.mounted_by.is_some());
+        if is_mounted_for_task {
             return None;
         }
         let users: Vec<_> = state.tasks_using_volume(name).collect();
-        // Whether a snapshot or restore runs is unknown here. Assuming one keeps pending copies in the plan.
+        // Whether a snapshot or restore runs is unknown here. Without one, the plan would describe the
+        // deletion of pending snapshots, so one is assumed.
         let has_job = true;
         let reason = plan_volume(state, volume, &users, has_job, state.now()).describe(csi);
         Some(format!("waits for volume {name}{}{reason}", if reason.is_empty() { "" } else { ": " }))
@@ -145,13 +151,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the topologies, such as zones, from which the volume can be reached. The list is empty for
-    /// all.
+    /// Returns the places (CSI topologies, such as zones) from which the volume can be reached. An empty list
+    /// means everywhere.
     fn list_places(&self) -> Vec<Topology> {
         self.csi.storage.handle.as_ref().map(|handle| handle.topology.clone()).unwrap_or_default()
     }
 
-    /// Returns a controller for a volume in `places` and its node, or records why there is none.
+    /// Returns a controller plugin of the driver for a volume in `places`, and the plugin's node. If there is
+    /// none, adds the reason to the plan's obstacles.
     fn choose_controller(&mut self, places: &[Topology]) -> Option<(NodeId, &'a CsiPlugin)> {
         match find_controller(self.state, self.driver(), places) {
             Ok((node, plugin)) => Some((node.id, plugin)),
@@ -162,7 +169,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds a call about the object with this key and id.
+    /// Adds a call that the agent of `node` makes to `plugin`. It concerns the volume or snapshot that was
+    /// requested under the name `key`, and to which the driver has given `id`.
     fn add_call(
         &mut self,
         purpose: String,

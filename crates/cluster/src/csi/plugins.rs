@@ -19,7 +19,8 @@ fn list_plugins<'a>(
 ) -> impl Iterator<Item = &'a CsiPlugin> {
     node.description.csi_plugins.iter().filter(move |plugin| {
         let task = state.task(plugin.task).filter(|task| task.node == Some(node.id) && task.is_wanted());
-        // Runs are not trusted, because users of a node's Docker socket can create them.
+        // Runs, the single containers of `docker run` or `wharf run`, are not trusted, because users of a
+        // node's Docker socket can create them.
         let task = task.filter(|task| state.service(task.service).is_some_and(|service| !service.is_run()));
         let declared = task.and_then(|task| state.template_of(task)?.container.csi_driver.as_ref());
         declared.is_some_and(|declared| declared.name == driver && declared.role.includes(role))
@@ -31,6 +32,7 @@ fn list_plugins<'a>(
 /// # Errors
 /// Returns the reason why there is none, without the name of the node.
 pub fn find_node_plugin<'a>(state: &State, node: &'a Node, driver: &str) -> Result<&'a CsiPlugin, Obstacle> {
+    // A plugin without a problem is preferred, because `false` is less than `true`.
     match list_plugins(state, node, driver, CsiRole::Node).min_by_key(|plugin| !plugin.problem.is_empty()) {
         None => Err(Obstacle(format!("CSI driver {driver} is not running"))),
         Some(plugin) if plugin.problem.is_empty() => Ok(plugin),
@@ -38,9 +40,9 @@ pub fn find_node_plugin<'a>(state: &State, node: &'a Node, driver: &str) -> Resu
     }
 }
 
-/// Returns a plugin that can create, attach and delete a volume in one of `places`, and its node. Some
-/// drivers keep the data on the node of the plugin, so that a plugin in another place would not know the
-/// volume.
+/// Returns a controller plugin, which can create, attach and delete a volume, and its node. The plugin must
+/// be in one of `places` (CSI topologies, such as zones), because some drivers keep the data on the plugin's
+/// node, and a plugin elsewhere would not know the volume.
 ///
 /// # Errors
 /// Returns the reason why there is none.

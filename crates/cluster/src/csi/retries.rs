@@ -53,6 +53,7 @@ impl Retries {
         calls: &'a [Call],
         now: Timestamp,
     ) -> Vec<&'a Call> {
+        // An attempt is also forgotten if its request has changed, so that the call is due at once.
         self.0.retain(|purpose, attempt| {
             let call = calls.iter().find(|call| call.purpose == *purpose);
             call.is_some_and(|call| attempt.request == Request::new(state, volume, call))
@@ -60,13 +61,15 @@ impl Retries {
         let is_due = |attempt: &Attempt| attempt.next.is_some_and(|next| next <= now);
         let mut due: Vec<&Call> =
             calls.iter().filter(|call| self.0.get(&call.purpose).is_none_or(is_due)).collect();
-        // A call that hangs each time must not keep the others of its volume waiting for ever.
+        // Calls that were never made come first, then those that have been due for longest. So a call that
+        // hangs each time does not starve the others.
         due.sort_by_key(|call| self.0.get(&call.purpose).map(|attempt| attempt.next));
         due
     }
 
-    /// Records the end of a call that was planned for `state`. A successful one is delayed, too, because a
-    /// snapshot is requested until it is complete.
+    /// Records the end of a call that was planned for `state`, and doubles its delay. `error` is `None` after
+    /// a success. A successful call is delayed, too, because a snapshot is requested repeatedly until it is
+    /// complete.
     pub fn record(
         &mut self,
         state: &State,
@@ -76,8 +79,8 @@ impl Retries {
         now: Timestamp,
     ) {
         let delay = self.0.get(&call.purpose).map_or(FIRST_DELAY, |last| (last.delay * 2).min(MAX_DELAY));
-        let next =
-            (!matches!(error, Some(ErrorKind::Permanent | ErrorKind::Exists))).then(|| now.plus(delay));
+        let is_permanent = matches!(error, Some(ErrorKind::Permanent | ErrorKind::Exists));
+        let next = if is_permanent { None } else { Some(now.plus(delay)) };
         self.0.insert(
             call.purpose.clone(),
             Attempt { request: Request::new(state, volume, call), delay, next },

@@ -1,5 +1,6 @@
-//! Detects drift: the differences between a stack and what its Git source has last applied. Only changes that
-//! people have made by hand are reported. Rollbacks, scaling and image updates by the cluster are ignored.
+//! Detects drift: the differences between a stack and what was last applied from its Git repository (its
+//! source). Only changes that people have made by hand are reported. Rollbacks, scaling and image updates by
+//! the cluster are ignored.
 
 use super::diff_specs;
 use crate::{
@@ -7,7 +8,8 @@ use crate::{
     state::State,
 };
 
-/// Returns how a stack differs from what its source has applied. The texts name settings, and no values.
+/// Returns how the stack `name` differs from what its source has applied, which `stack` records. The texts
+/// name settings, but not their values.
 #[must_use]
 pub fn list_changes_by_hand(state: &State, name: &str, stack: &SourceStack) -> Vec<String> {
     let Some(applied) = &stack.services else { return Vec::new() };
@@ -35,19 +37,23 @@ pub(crate) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     if *service.spec == *applied {
         return Vec::new();
     }
+    // Each change that no person has made is undone in a copy of the spec, so that the diff omits it.
+    // The author and the restart counter are no settings.
     let mut current = ServiceSpec { author: applied.author.clone(), ..(*service.spec).clone() };
-    // A restart changes no setting, and neither a rollback by the cluster nor a new image of its choice is a
-    // change by hand.
     current.template.restarted = applied.template.restarted;
+    // The cluster has rolled the service back.
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);
+        // If the failed update had removed the rules for published ports, the rollback has restored them.
         if applied.allowed_sources.is_empty() {
             current.allowed_sources.clone_from(&applied.allowed_sources);
         }
     }
+    // Autoscaling changes the number of replicas, which is part of the mode.
     if current.active_scale().is_some() && applied.scale.is_some() {
         current.mode = applied.mode;
     }
+    // An automatic image update has installed a newer image.
     if service.image_history.installed.is_some() {
         current.template.container.image.clone_from(&applied.template.container.image);
     }

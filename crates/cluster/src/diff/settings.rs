@@ -156,6 +156,7 @@ fn add_serialized_settings(spec: &ServiceSpec, settings: &mut Settings) {
     settings.insert("healthcheck.test".to_owned(), Setting::Text(health_command));
 }
 
+/// Removes the stack's prefix from the name of an object: `shop_data` becomes `data`.
 fn strip_stack(stack: &str, name: &str) -> String {
     name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned()
 }
@@ -165,53 +166,59 @@ fn add_lists(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
     let short_name = |name: &str| strip_stack(stack, name);
     let container = &spec.template.container;
     let placement = &spec.template.placement;
+    // Mounts of the project's files and directories are left to `add_files`.
     let mounts: Vec<_> = container
         .mounts
         .iter()
         .filter(|mount| !matches!(mount.kind, MountKind::Project { .. } | MountKind::Directory(_)))
         .collect();
     let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
-    let mut list = |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
-    list("ports", container.ports.iter().map(format_port).collect());
-    list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
-    list(
+    let mut add_list =
+        |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
+    add_list("ports", container.ports.iter().map(format_port).collect());
+    add_list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
+    add_list(
         "volumes",
         mounts.as_array().into_iter().flatten().map(|mount| short_name(&format_value(mount))).collect(),
     );
-    list("devices.requests", container.devices.requests.iter().map(ToString::to_string).collect());
-    list("networks", container.networks.keys().map(|name| short_name(name)).collect());
-    list("deploy.placement.constraints", placement.constraints.iter().map(ToString::to_string).collect());
-    list("deploy.placement.platforms", placement.platforms.iter().map(ToString::to_string).collect());
+    add_list("devices.requests", container.devices.requests.iter().map(ToString::to_string).collect());
+    add_list("networks", container.networks.keys().map(|name| short_name(name)).collect());
+    add_list("deploy.placement.constraints", placement.constraints.iter().map(ToString::to_string).collect());
+    add_list("deploy.placement.platforms", placement.platforms.iter().map(ToString::to_string).collect());
     let preferences = placement.preferences.iter().map(|preference| preference.spread.to_string());
-    list("deploy.placement.preferences", preferences.collect());
-    list("deploy.placement.affinities", placement.affinities.iter().map(ToString::to_string).collect());
+    add_list("deploy.placement.preferences", preferences.collect());
+    add_list("deploy.placement.affinities", placement.affinities.iter().map(ToString::to_string).collect());
 }
 
 /// Adds dependencies, monitor times and the number of replicas.
 fn add_texts(spec: &ServiceSpec, settings: &mut Settings) {
-    let mut text = |name: &str, value: String| settings.insert(name.to_owned(), Setting::Text(value));
+    let mut add_text = |name: &str, value: String| {
+        settings.insert(name.to_owned(), Setting::Text(value));
+    };
     for (name, dependency) in &spec.depends_on {
-        text(&format!("depends_on.{name}"), format_condition(*dependency));
+        add_text(&format!("depends_on.{name}"), format_condition(*dependency));
     }
     for (name, config) in [("update_config", &spec.update), ("rollback_config", &spec.rollback)] {
+        // A time that a user has chosen also applies between batches, even if it equals the default. So this
+        // choice has to show up as a difference.
         if config.chose_default_monitor {
             let monitor = format_duration(config.monitor);
-            text(&format!("deploy.{name}.monitor"), format!("{monitor} (also between batches)"));
+            add_text(&format!("deploy.{name}.monitor"), format!("{monitor} (also between batches)"));
         }
     }
     if let Some(policy) = &spec.scale {
         for (key, value) in policy.list_settings() {
-            text(&format!("deploy.x-wharf-scale.{key}"), value);
+            add_text(&format!("deploy.x-wharf-scale.{key}"), value);
         }
     }
     match spec.mode {
         Mode::Replicated { .. } if spec.scale.as_ref().is_some_and(|policy| policy.suspended) => {
-            text("deploy.replicas", "0 (stopped by hand)".to_owned());
+            add_text("deploy.replicas", "0 (stopped by hand)".to_owned());
         }
-        Mode::Replicated { replicas } => drop(text("deploy.replicas", replicas.to_string())),
+        Mode::Replicated { replicas } => add_text("deploy.replicas", replicas.to_string()),
         Mode::ReplicatedJob { completions, concurrent } => {
-            text("deploy.replicas", completions.to_string());
-            text("deploy.max_concurrent", concurrent.to_string());
+            add_text("deploy.replicas", completions.to_string());
+            add_text("deploy.max_concurrent", concurrent.to_string());
         }
         Mode::Global | Mode::GlobalJob => {}
     }
@@ -266,9 +273,15 @@ fn add_settings(path: &str, value: &Value, settings: &mut Settings) {
     settings.insert(name, setting);
 }
 
+/// Returns the name in a Compose file for a path in the serialized spec: `template.restart.delay` becomes
+/// `deploy.restart_policy.delay`.
 fn get_compose_name(path: &str) -> String {
-    let known = NAMES.iter().find_map(|(from, to)| Some((path.strip_prefix(from)?, to)));
-    known.map_or_else(|| path.to_owned(), |(rest, to)| format!("{to}{rest}"))
+    for (prefix, replacement) in NAMES {
+        if let Some(rest) = path.strip_prefix(prefix) {
+            return format!("{replacement}{rest}");
+        }
+    }
+    path.to_owned()
 }
 
 /// Formats any value as text, never as JSON.
@@ -295,6 +308,7 @@ fn format_object(parts: &serde_json::Map<String, Value>) -> String {
             _ => format_value(inner),
         };
     }
+    // An object with a `kind` and a `target` is a mount.
     if let (Some(Value::Object(kind)), Some(target)) = (parts.get("kind"), parts.get("target")) {
         return format_mount(kind, &format_value(target), parts);
     }
@@ -305,7 +319,9 @@ fn format_object(parts: &serde_json::Map<String, Value>) -> String {
     set.map(|(key, value)| format!("{key}={}", format_value(value))).collect::<Vec<_>>().join(" ")
 }
 
-/// Formats a mount as in Compose's short syntax, followed by other options.
+/// Formats a mount as in Compose's short syntax, followed by other options: `data:/var/lib/db:ro
+/// nocopy=true`. `parts` is the whole serialized mount, and `kind` is its enum, such as `{"Volume": {"name":
+/// "data"}}`.
 fn format_mount(
     kind: &serde_json::Map<String, Value>,
     target: &str,
@@ -323,8 +339,8 @@ fn format_mount(
         }
         for (key, value) in inner.iter().filter(|(key, _)| !matches!(key.as_str(), "name" | "source")) {
             let value = format_value(value);
-            // The short syntax creates missing directories and the long one does not. This difference is not
-            // shown.
+            // `create_host_path` only reflects whether the file uses the short or the long syntax, so it is
+            // not shown.
             if !matches!(value.as_str(), "" | "false") && key != "create_host_path" {
                 options.push(format!("{key}={value}"));
             }
@@ -359,8 +375,10 @@ fn format_number(name: &str, number: &str) -> String {
     } else if SIZES.contains(&name) || name.ends_with("_size") {
         wharf_units::format_exact_bytes(value)
     } else if name.ends_with(".cpus") && name.starts_with("deploy.resources.") {
+        // The value is in billionths of a CPU.
         format_decimal(value, 9)
     } else if name.ends_with(".max_failure_ratio") {
+        // The value is in parts per million.
         format_decimal(value, 6)
     } else {
         number.to_owned()
@@ -383,7 +401,7 @@ fn format_duration(Millis(millis): Millis) -> String {
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
-/// Formats `value` divided by ten to the power of `digits`.
+/// Formats `value` divided by ten to the power of `digits`: 1500 with 3 digits is `1.5`.
 fn format_decimal(value: u64, digits: usize) -> String {
     let text = format!("{value:0width$}", width = digits + 1);
     let (whole, fraction) = text.split_at(text.len() - digits);
@@ -405,7 +423,7 @@ fn format_port(port: &Port) -> String {
     text
 }
 
-/// Returns an item for each source of a rule.
+/// Returns an item for each range of addresses that a rule of `x-wharf-allow` lets connect.
 fn format_sources(rule: &SourceRule) -> Vec<String> {
     let ports = if rule.targets == SourceRule::ALL_PORTS {
         String::new()

@@ -13,12 +13,14 @@ use crate::{
 pub struct CopiedVolumes {
     /// Names of the volumes to copy.
     pub names: Vec<String>,
-    /// Requested directories that have no data apart from the volumes within them.
+    /// Requested directories that are not copied, because nothing has written to them. Only the volumes
+    /// within them have data.
     pub unwritten: Vec<String>,
-    /// Inner volumes that are existing directories of a node, and so cannot be copied.
+    /// Inner volumes that are not copied, because they mount an existing directory of a node in place.
     pub in_place: Vec<String>,
 }
 
+/// Returns whether both volumes are directories, and the path of `inner` is that of `outer` or within it.
 fn contains(outer: &Volume, inner: &Volume) -> bool {
     let paths = outer.spec.directory.as_ref().zip(inner.spec.directory.as_ref());
     paths.is_some_and(|(outer, inner)| find_inner_path(&outer.path, &inner.path).is_some())
@@ -35,6 +37,7 @@ fn list_siblings<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item
 #[must_use]
 pub fn list_inner_volumes<'a>(state: &'a State, outer: &'a Volume) -> Vec<&'a Volume> {
     let is_declared = |volume: &Volume| state.find_declaring_stack(volume).is_some();
+    // A volume that the stack no longer declares is not mounted, so it is no part of a declared directory.
     let is_inner = |inner: &&Volume| {
         inner.name != outer.name
             && contains(outer, inner)
@@ -50,18 +53,21 @@ pub fn list_inner_volumes<'a>(state: &'a State, outer: &'a Volume) -> Vec<&'a Vo
 pub fn list_companions<'a>(state: &'a State, volume: &'a Volume) -> Vec<&'a Volume> {
     let declared =
         || list_siblings(state, volume).filter(|other| state.find_declaring_stack(other).is_some());
-    // Outer paths can be nested, too, and the shortest contains the others.
-    let outer = declared().filter(|outer| contains(outer, volume));
-    let Some(outer) = outer.min_by_key(|outer| outer.spec.directory.as_ref().map(|spec| spec.path.len()))
+    // Find the outermost directory that contains the volume, which has the shortest path.
+    let containing = declared().filter(|outer| contains(outer, volume));
+    let Some(outer) =
+        containing.min_by_key(|outer| outer.spec.directory.as_ref().map(|spec| spec.path.len()))
     else {
         return Vec::new();
     };
+    // Only volumes that are on exactly one node can move.
     declared()
         .filter(|other| other.name != volume.name && other.nodes.len() == 1 && contains(outer, other))
         .collect()
 }
 
-/// Adds the volumes within the requested directories, because a copy would lack their files.
+/// Returns the volumes that a snapshot or backup of the `requested` volumes has to copy. The volumes within a
+/// requested directory are added, because the copy would otherwise lack their files.
 #[must_use]
 pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolumes {
     let mut selected = CopiedVolumes::default();
@@ -69,15 +75,22 @@ pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolum
     for name in requested {
         let volume = state.volume(name);
         let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
-        let has_copyable_inner = inner.iter().any(|inner| inner.find_origin().is_none());
-        if !has_copyable_inner || volume.is_some_and(|volume| has_data(state, volume)) {
-            selected.names.push(name.clone());
-        } else {
+        // A volume with an origin mounts an existing directory of that node in place.
+        let is_in_place = |volume: &Volume| volume.find_origin().is_some();
+        let has_copyable_inner = inner.iter().any(|inner| !is_in_place(inner));
+        let has_data_only_inside =
+            has_copyable_inner && !volume.is_some_and(|volume| has_data(state, volume));
+        if has_data_only_inside {
             selected.unwritten.push(name.clone());
+        } else {
+            selected.names.push(name.clone());
         }
         for inner in inner.iter().filter(|inner| !requested.iter().any(|name| *name == *inner.name)) {
-            let list = if inner.find_origin().is_some() { &mut selected.in_place } else { &mut added };
-            list.push(inner.name.to_string());
+            if is_in_place(inner) {
+                selected.in_place.push(inner.name.to_string());
+            } else {
+                added.push(inner.name.to_string());
+            }
         }
     }
     added.sort();

@@ -3,8 +3,13 @@
 //! A rollback restores the project's files, but must not hide data. Since the older template was written, one
 //! of its relative paths may have become a volume, or may have got volumes within it (see the parent module).
 //! The restored container has to mount these volumes, as the other containers of the stack do.
+//!
+//! A relative path (a *source*) is mounted in one of two ways. `MountKind::Project` has only the uploaded
+//! files of the project. `MountKind::Directory` is a volume, into which a `version` of these files is merged.
+//! Versions that replace each other share a `lineage`, and a version removes only the files of its own
+//! lineage.
 
-use super::{Arrangement, find_inner_path, has_data};
+use super::{Arrangement, PathVolume, find_inner_path, has_data};
 use crate::{
     model::{ContainerSpec, DirectoryMount, Mount, MountKind, Service},
     state::State,
@@ -19,13 +24,14 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
     }
     let current = &service.spec.template.container;
     let other_mounts = || {
-        let other_mounts = state.services_of(&service.name.stack).filter(|other| other.id != service.id);
-        other_mounts.flat_map(|other| other.spec.template.container.directory_mounts())
+        let other_services = state.services_of(&service.name.stack).filter(|other| other.id != service.id);
+        other_services.flat_map(|other| other.spec.template.container.directory_mounts())
     };
-    let shared: BTreeSet<&str> = other_mounts().map(|mount| mount.volume.as_str()).collect();
-    let arrangement = find_needed_volumes(state, &service.name.stack, &shared);
-    // The service's own mounts come last, so they replace the entries of other services for the same source.
-    let present: BTreeMap<&str, &DirectoryMount> = other_mounts()
+    let volumes_of_others: BTreeSet<&str> = other_mounts().map(|mount| mount.volume.as_str()).collect();
+    let arrangement = find_needed_volumes(state, &service.name.stack, &volumes_of_others);
+    // Current mounts by source. The service's own mounts come last, so they replace the entries of other
+    // services for the same source.
+    let current_mounts: BTreeMap<&str, &DirectoryMount> = other_mounts()
         .chain(current.directory_mounts())
         .map(|mount| (mount.source.as_str(), mount))
         .collect();
@@ -34,46 +40,49 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
     for mount in &mut older.mounts {
         let (source, version, lineage) = match &mount.kind {
             MountKind::Directory(old) => (old.source.clone(), old.version.clone(), old.lineage.clone()),
-            // This path had no volume in the older template. It takes over the lineage of today's mount.
-            MountKind::Project { source, version } if !is_kept_apart(current, source) => {
-                let lineage = present
+            // This path had no volume in the older template. It takes over the lineage of the current mount.
+            // Without one, its version begins a new lineage.
+            MountKind::Project { source, version } if !mounts_only_project_files(current, source) => {
+                let current_lineage = current_mounts
                     .get(source.as_str())
-                    .map(|present_mount| &present_mount.lineage)
-                    .filter(|id| !id.is_empty());
-                (source.clone(), version.clone(), lineage.unwrap_or(version).clone())
+                    .map(|current_mount| &current_mount.lineage)
+                    .filter(|lineage| !lineage.is_empty());
+                (source.clone(), version.clone(), current_lineage.unwrap_or(version).clone())
             }
             _ => continue,
         };
-        // Mount today's volume of the path, with the older version of the project's files.
-        if let Some(found) = arrangement.find_mount(&source) {
-            let has_files = !found.is_in_place;
-            mount.kind = MountKind::Directory(if has_files {
-                DirectoryMount { version, lineage, ..found }
-            } else {
-                found
-            });
+        // Mount the current volume of the path, with the older version of the project's files.
+        if let Some(mut directory) = arrangement.find_mount(&source) {
+            // A volume that mounts a node's existing directory in place gets no files of the project.
+            if !directory.is_in_place {
+                directory.version = version;
+                directory.lineage = lineage;
+            }
+            mount.kind = MountKind::Directory(directory);
         }
-        // Add a mount for each volume within the path.
+        // Add a mount for each volume within the path. The older template has no version of the files for
+        // such a volume, so its current mount is used, if there is one.
         for (target, inner) in arrangement.list_inner_mounts(&source, &mount.target, &targets) {
-            let present_mount = present
-                .get(inner.source.as_str())
-                .filter(|present_mount| present_mount.volume == inner.volume);
-            let kind =
-                MountKind::Directory(present_mount.map_or(inner, |present_mount| (*present_mount).clone()));
-            added.push(Mount { kind, target, read_only: mount.read_only });
+            let directory = match current_mounts.get(inner.source.as_str()) {
+                Some(current_mount) if current_mount.volume == inner.volume => (*current_mount).clone(),
+                _ => inner,
+            };
+            added.push(Mount { kind: MountKind::Directory(directory), target, read_only: mount.read_only });
         }
         targets.extend(added.iter().map(|inner| inner.target.clone()));
     }
     older.mounts.extend(added);
 }
 
-/// Returns the volumes of a stack that have data, or whose names are in `shared`.
-fn find_needed_volumes(state: &State, stack: &str, shared: &BTreeSet<&str>) -> Arrangement {
+/// Returns the directory volumes of a stack that have data, or that other services mount.
+fn find_needed_volumes(state: &State, stack: &str, volumes_of_others: &BTreeSet<&str>) -> Arrangement {
     let mut arrangement = Arrangement::default();
     for volume in state.list_directory_volumes(stack).filter(|volume| !volume.removing) {
-        let is_needed = has_data(state, volume) || shared.contains(&*volume.name);
+        let is_needed = has_data(state, volume) || volumes_of_others.contains(&*volume.name);
         if is_needed && let Some(spec) = volume.spec.directory.as_deref() {
-            arrangement.volumes.insert(spec.path.clone(), (volume.name.to_string(), spec.clone()));
+            arrangement
+                .volumes
+                .insert(spec.path.clone(), PathVolume { name: volume.name.to_string(), spec: spec.clone() });
         }
     }
     arrangement
@@ -81,7 +90,7 @@ fn find_needed_volumes(state: &State, stack: &str, shared: &BTreeSet<&str>) -> A
 
 /// Returns whether a container mounts only the project's files of a source, as `x-wharf-from: project`
 /// demands.
-fn is_kept_apart(container: &ContainerSpec, source: &str) -> bool {
+fn mounts_only_project_files(container: &ContainerSpec, source: &str) -> bool {
     let has_files =
         |mount: &Mount| matches!(&mount.kind, MountKind::Project { source: own, .. } if own == source);
     container.mounts.iter().any(has_files)

@@ -24,8 +24,11 @@ use std::{
 #[derive(Clone, Debug)]
 pub(super) struct CsiLocations<'a> {
     state: &'a State,
+    /// Names of the drivers for which a service declares a node plugin. Computed on first use.
     drivers: OnceCell<BTreeSet<&'a str>>,
+    /// Tasks that use each CSI volume, by the volume's name. Computed on first use.
     users: OnceCell<CsiUsers<'a>>,
+    /// Nodes that the accepted placements add to each volume.
     added_nodes: BTreeMap<&'a str, BTreeSet<NodeId>>,
 }
 
@@ -34,9 +37,11 @@ impl<'a> CsiLocations<'a> {
         CsiLocations { state, drivers: OnceCell::new(), users: OnceCell::new(), added_nodes: BTreeMap::new() }
     }
 
-    /// Returns the same as [`State::is_csi_volume`], but examines the services only once.
+    /// Returns whether a volume belongs to a CSI driver. The result is that of [`State::is_csi_volume`], but
+    /// the services are examined only once.
     pub(super) fn includes(&self, volume: &Volume) -> bool {
         let list_drivers = || {
+            // Single containers, as from `docker run`, are not trusted as drivers.
             let services = self.state.services().filter(|service| !service.is_run());
             let declared = services.filter_map(|service| service.spec.template.container.csi_driver.as_ref());
             declared.filter(|own| own.role.includes(CsiRole::Node)).map(|own| own.name.as_str()).collect()
@@ -69,6 +74,8 @@ impl<'a> CsiLocations<'a> {
         let default = CsiSpec::default();
         let spec = volume.spec.csi.as_deref().unwrap_or(&default);
         let plugin = find_node_plugin(self.state, node, &volume.spec.driver)?;
+        // The handle is the driver's answer when it has created the volume. Until then, the places
+        // (topologies) that the user has allowed apply.
         let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
         let places = handle.map_or(&spec.requisite, |handle| &handle.topology);
         if !is_reachable(places, &plugin.topology) {
@@ -95,7 +102,8 @@ impl<'a> CsiLocations<'a> {
                 return Err(Obstacle(format!("volume {name} is in use on {}", self.state.node_name(other))));
             }
         } else if handle.is_none() && !plugin.topology.is_empty() && nodes.next().is_some() {
-            // The topology of the volume is only known once the driver has created it for the first node.
+            // The topology of the volume is only known once the driver has created it for the first node, so
+            // further tasks wait.
             return Err(Obstacle(format!("volume {name} is being created")));
         }
         self.check_limit(volume, candidate, node, plugin)
@@ -123,9 +131,11 @@ impl<'a> CsiLocations<'a> {
     ) -> Result<(), Obstacle> {
         let max = plugin.max_volumes;
         let driver = &volume.spec.driver;
+        // The driver has no limit.
         if max == 0 {
             return Ok(());
         }
+        // Count the driver's volumes that the node has already, together with those of the candidate.
         let used = self.users().keys().chain(self.added_nodes.keys()).copied();
         let used = used.filter(|name| self.list_nodes(name, |_| false).any(|other| other == node.id));
         let mut names: BTreeSet<&str> = used.collect();
@@ -140,8 +150,8 @@ impl<'a> CsiLocations<'a> {
         }
     }
 
-    /// Records that a task with a volume is placed on `node`. Returns the event for the first use of the
-    /// volume.
+    /// Records that a task with a volume is placed on `node`. At the first use of the volume, returns the
+    /// event that creates its CSI record.
     pub(super) fn add_placement(&mut self, volume: &'a Volume, node: NodeId) -> Option<Event> {
         let is_first = volume.csi.is_none() && !self.added_nodes.contains_key(&*volume.name);
         self.added_nodes.entry(&volume.name).or_default().insert(node);

@@ -8,6 +8,9 @@
 //! The main danger is to start a task with an empty volume while its data is elsewhere. So a volume gets no
 //! node as long as the place of its data is in doubt, for example after the cluster was restored from a
 //! backup.
+//!
+//! A *directory* volume holds a relative path of a stack's project, such as `./data`. Its `Binding` says when
+//! it is tied to a node. If it has an *origin*, it mounts an existing directory of that node.
 
 use super::{
     Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
@@ -95,7 +98,11 @@ impl<'a> Locations<'a> {
     }
 
     /// Checks whether the volume `name` allows `candidate` to run on `node`. The volume may not exist yet.
+    ///
+    /// After the checks for all volumes, the kind of the volume decides: a CSI volume has its own filter, a
+    /// shared volume allows every node that has its plugin, and other volumes allow only their own node.
     fn check_volume(&self, name: &str, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        // The name may come from placeholders, so only now is it known whether the spec's author may use it.
         check_late_volume(self.state, candidate, name).map_err(|refusal| Reason::Volume(refusal.0))?;
         if node.volumes.to_delete.contains_key(name) {
             return Err(Reason::Volume(format!("the node is still deleting older data of volume {name}")));
@@ -103,16 +110,7 @@ impl<'a> Locations<'a> {
         // A task of a global service uses the volume's data on its own node, whatever other nodes have.
         let is_replica = matches!(candidate.slot, Slot::Replica(_));
         let Some(volume) = self.state.volume(name) else {
-            if !is_replica {
-                return Ok(());
-            }
-            return match self.added_nodes.get(name) {
-                Some(nodes) if !nodes.contains(&node.id) => {
-                    Err(self.describe_location(name, nodes.iter().copied()))
-                }
-                Some(_) => Ok(()),
-                None => self.check_missing_data(name),
-            };
+            return if is_replica { self.check_new_volume(name, node) } else { Ok(()) };
         };
         if volume.removing {
             return Err(Reason::Volume(format!("volume {name} is being removed")));
@@ -127,6 +125,7 @@ impl<'a> Locations<'a> {
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
+        // No task starts while a volume is being switched to its standby node.
         self.state.check_standby_placement(volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         if self.csi.includes(volume) {
             return self
@@ -134,6 +133,7 @@ impl<'a> Locations<'a> {
                 .check(volume, candidate, node, self.list_unreported())
                 .map_err(|reason| Reason::Volume(reason.0));
         }
+        // A driver is a Docker volume plugin. A plugin with global scope has the same data on every node.
         let driver = &volume.spec.driver;
         let scope = node.find_plugin_scope(&volume.spec.driver);
         if !driver.is_empty() && scope.is_none() {
@@ -144,12 +144,24 @@ impl<'a> Locations<'a> {
         }
         // The first placement records the scope of the plugin.
         let becomes_shared = volume.nodes.is_empty() && scope == Some(PluginScope::Global);
-        let has_one_place =
-            volume.find_binding().map_or(is_replica, |binding| is_replica || binding != Binding::PerNode);
-        if !has_one_place || volume.is_shared() || becomes_shared {
+        // A task of a global service is only tied to the volume's node by a directory that is not `PerNode`.
+        let needs_node_of_volume =
+            is_replica || volume.find_binding().is_some_and(|binding| binding != Binding::PerNode);
+        if !needs_node_of_volume || volume.is_shared() || becomes_shared {
             return Ok(());
         }
         self.check_node_of_volume(volume, node)
+    }
+
+    /// Checks a volume that is not in the state. An earlier placement of this batch may have chosen its node.
+    fn check_new_volume(&self, name: &str, node: &Node) -> Result<(), Reason> {
+        match self.added_nodes.get(name) {
+            Some(nodes) if !nodes.contains(&node.id) => {
+                Err(self.describe_location(name, nodes.iter().copied()))
+            }
+            Some(_) => Ok(()),
+            None => self.check_missing_data(name),
+        }
     }
 
     /// Checks that `node` has, or may get, a volume that can be on only one node.
@@ -190,10 +202,13 @@ impl<'a> Locations<'a> {
             }
             None => {}
         }
+        // After a restore of the cluster, a volume that had a standby waits until it is known which node has
+        // written it last.
         self.state.check_writer_known(volume).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         let nodes: Vec<&Node> =
             self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {
+            // The volume had a standby before the restore, so it must not silently start empty.
             [] if volume.standby_history.expects_data => {
                 self.check_missing_data(name)?;
                 let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
@@ -212,13 +227,15 @@ impl<'a> Locations<'a> {
         }
     }
 
-    /// Rejects a node for a new directory if the other directories of its group are elsewhere.
+    /// Rejects a node for a new directory volume if the other directories of its group are elsewhere. A group
+    /// consists of directories that services mount together, so they must be on one node.
     fn check_group(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
         let group = volume.spec.directory.as_ref().map_or("", |directory| &directory.group);
         let Some(stack) = volume.stack.as_deref() else { return Ok(()) };
         if group.is_empty() {
             return Ok(());
         }
+        // First volume of the group that is on another node, and that node.
         let mut elsewhere = None;
         for other in self.state.list_directory_volumes(stack) {
             if other.spec.directory.as_ref().is_none_or(|directory| directory.group != group) {
@@ -233,13 +250,12 @@ impl<'a> Locations<'a> {
                 elsewhere.get_or_insert((&other.name, id));
             }
         }
-        elsewhere.map_or(Ok(()), |(other, id)| {
-            let node = self.state.node_name(id);
-            Err(Reason::Volume(format!(
-                "volume {} is needed together with {other}, which is on {node}",
-                volume.name
-            )))
-        })
+        let Some((other, other_node)) = elsewhere else { return Ok(()) };
+        let node = self.state.node_name(other_node);
+        Err(Reason::Volume(format!(
+            "volume {} is needed together with {other}, which is on {node}",
+            volume.name
+        )))
     }
 
     fn list_unreported(&self) -> &[&'a Node] {
@@ -298,6 +314,7 @@ impl<'a> Locations<'a> {
         // The events are discarded here. The placement itself will create them again.
         match candidate.slot {
             Slot::Replica(_) => drop(self.add_placement(candidate, node)),
+            // `add_placement` records nothing below this level either.
             Slot::Node(_) if self.state.level() < Level::THIRD => {}
             Slot::Node(_) => {
                 self.node_subnets.add_placement(&candidate.template.container, node, &mut Vec::new());
@@ -326,18 +343,22 @@ impl<'a> Locations<'a> {
             if !has_data && volume.is_some_and(|volume| is_placed_on_write(volume, candidate)) {
                 continue;
             }
-            let is_on_node = volume.is_some_and(|volume| volume.nodes.contains_key(&node));
-            let is_first_placement = !self.added_nodes.contains_key(name);
-            if is_on_node || !self.added_nodes.entry(name.into()).or_default().insert(node) {
+            if volume.is_some_and(|volume| volume.nodes.contains_key(&node)) {
                 continue;
             }
+            let is_first_placement = !self.added_nodes.contains_key(name);
+            let is_new_node = self.added_nodes.entry(name.into()).or_default().insert(node);
+            if !is_new_node {
+                continue;
+            }
+            // A volume that nobody has declared is created by its first task.
             if volume.is_none() && is_first_placement {
                 let stack = self.state.service(candidate.service).map(|service| service.name.stack.clone());
                 events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
             }
             events.push(Event::VolumePlaced { name: name.into(), node });
-            // A reservation is undone if the task never starts. Controllers below feature level 5 cannot do
-            // that.
+            // Without data on the node, the placement is only a reservation, which is undone if the task
+            // never starts. Controllers below feature level 5 do not know reservations.
             if self.state.level() >= Level::FIFTH && !has_data {
                 events.push(Event::VolumeReserved { name: name.into(), node });
             }

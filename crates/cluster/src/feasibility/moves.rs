@@ -35,7 +35,8 @@ pub(crate) fn check_move<'a>(
     let changed = || Obstacle("it has changed since the plan".to_owned());
     let task = state.task(step.task).ok_or_else(changed)?;
     let service = state.service(task.service).ok_or_else(changed)?;
-    // The plan is stale if the slot has gained a task since, or has a second wanted task.
+    // The plan is stale if the slot has a second wanted task, or a task that is newer than `step.newest`, its
+    // newest task at the time of the plan.
     let has_rival = state
         .slot_tasks(task.service, task.slot)
         .any(|other| other.id > step.newest || (other.id != task.id && other.is_wanted()));
@@ -58,7 +59,8 @@ pub(crate) fn check_move<'a>(
     Ok(CheckedMove { service, candidate, allocation })
 }
 
-/// Returns whether a service is in replicated mode, and is neither a run nor being removed.
+/// Returns whether a service is in replicated mode, and is neither being removed nor a run (a single
+/// container, as from `wharf run`).
 pub(crate) fn is_replicated(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing
 }
@@ -101,8 +103,9 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
 
 /// Returns the nodes on which tasks were preempted for higher-priority tasks that are still unplaced.
 pub(crate) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> {
-    // Without priorities nothing is preempted, so `take_while` skips the scan.
-    state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
+    // Without priorities nothing is preempted, so the scan is skipped.
+    let has_priorities = state.has_priorities();
+    state.unplaced_tasks().take_while(move |_| has_priorities).filter_map(|task| task.claimed_node)
 }
 
 /// Returns the nodes with tasks of the services that have an affinity with this `distance` to `service`.
@@ -124,6 +127,8 @@ pub(crate) fn list_neighbour_nodes<'a>(
 
 /// Returns why a running task may not move, although other tasks of its service may.
 pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
+    // A volume does not tie the task to its node if it is shared without needing a CSI attachment, or if it
+    // is a directory of the project to which nothing has written yet.
     let is_everywhere = |name: &str| {
         state.volume(name).is_some_and(|volume| {
             (volume.is_shared() && volume.csi.is_none()) || volume.is_unwritten_directory()
@@ -146,8 +151,8 @@ pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns whether a task is the successor in a move that has not ended: the task has not run for the time
-/// between two batches of an update, or the previous task still runs.
+/// Returns whether a task is the successor in a move that has not ended. A move ends when the successor has
+/// run for the time between two batches of an update, and the previous task has stopped.
 pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
     if !task.rebalances || !task.is_wanted() {
         return false;
@@ -159,14 +164,18 @@ pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
         let node = other.node.and_then(|node| state.node(node));
         !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
     };
-    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
-        || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
+    let has_proven_itself =
+        task.status.running.is_some_and(|since| now.max(state.now()) >= since.plus(batch_time));
+    let has_live_predecessor =
+        || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other));
+    !has_proven_itself || has_live_predecessor()
 }
 
 /// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so
 /// that a rebalancing does not take the last tasks of a service in trouble.
 pub(crate) fn count_allowed_moves(state: &State, service: &Service, now: Timestamp) -> usize {
     let parallelism = match service.active_update_config().parallelism {
+        // An update with this value replaces all tasks at once.
         0 => return usize::MAX,
         slots => slots as usize,
     };

@@ -41,9 +41,10 @@ impl State {
             let all = self.service_named(&name).into_iter().flat_map(|service| self.tasks_of(service.id));
             all.filter(|task| task.is_wanted() && task.desired == DesiredState::Running)
         };
-        let runs = |task: &Task| task.status.state == TaskState::Running;
-        let has_running_task = tasks().any(|task| runs(task));
-        let found = tasks().find(|task| task.node == Some(node.id) && runs(task) == has_running_task);
+        let is_running = |task: &Task| task.status.state == TaskState::Running;
+        let has_running_task = tasks().any(|task| is_running(task));
+        let found =
+            tasks().find(|task| task.node == Some(node.id) && (is_running(task) || !has_running_task));
         found.map(|task| task.id).ok_or_else(|| {
             Reason::NamespaceOwner(format!("waits for a task of {name}, in which its command runs"))
         })
@@ -52,9 +53,10 @@ impl State {
     /// Returns the services that use namespaces of other services, by the id of the service that owns them.
     fn find_namespace_users(&self) -> NamespaceUsers<'_> {
         let mut users = NamespaceUsers::new();
-        // Standalone containers have a node already.
+        // Standalone containers have a node already, so they do not constrain the placement of an owner.
         for user in self.services().filter(|service| !service.removing && !service.is_standalone()) {
             let stack = &user.name.stack;
+            // An owner may itself use the namespaces of a third service, so the chain is followed to its end.
             let mut owners = BTreeSet::new();
             let mut unexamined = vec![user];
             while let Some(service) = unexamined.pop() {
@@ -68,7 +70,9 @@ impl State {
                     }
                 }
             }
-            owners.into_iter().for_each(|owner| users.entry(owner).or_default().push(user));
+            for owner in owners {
+                users.entry(owner).or_default().push(user);
+            }
         }
         users
     }
@@ -115,6 +119,8 @@ impl Locations<'_> {
                 }
             }
         }
+        // Sharing namespaces gives access to the owner's container, so the spec's author must be allowed to
+        // enter it.
         for owner in owners.values().filter_map(|id| self.state.task(*id)) {
             check_late_entry(self.state, candidate, owner)
                 .map_err(|refusal| Reason::NamespaceOwner(refusal.0))?;
@@ -142,11 +148,12 @@ impl Locations<'_> {
         let slots = self.find_owner_slots(candidate, load);
         for user in users {
             let template = &user.spec.template;
-            let other = Candidate { template, service: user.id, slot: candidate.slot };
-            let checked = check_placement_rules(other, node)
-                .and_then(|()| self.state.check_socket_node(other, node))
-                .and_then(|()| self.check_volumes(other, node));
+            let future_task = Candidate { template, service: user.id, slot: candidate.slot };
+            let checked = check_placement_rules(future_task, node)
+                .and_then(|()| self.state.check_socket_node(future_task, node))
+                .and_then(|()| self.check_volumes(future_task, node));
             checked.map_err(|reason| Reason::NamespaceUser(user.name.to_string(), Box::new(reason)))?;
+            // Count the user's needs once for each slot in which its task is still to come.
             for _ in slots.iter().filter(|slot| self.lacks_task(user, **slot, load)) {
                 let wanted = template.resources.reservations;
                 resources.nano_cpus = resources.nano_cpus.saturating_add(wanted.nano_cpus);
@@ -168,8 +175,8 @@ impl Locations<'_> {
         users.get(&service).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the slot of `candidate` and the slots of its service's tasks in `load`. The scheduler may just
-    /// have placed these tasks, before the ones that will use their namespaces.
+    /// Returns the slots of the owner's service on the node: that of `candidate`, and those of its tasks in
+    /// `load`. The scheduler may just have placed these tasks, so their users may still be to come, too.
     fn find_owner_slots(&self, candidate: Candidate<'_>, load: &NodeLoad) -> BTreeSet<Slot> {
         let mut slots = BTreeSet::from([candidate.slot]);
         if load.count_tasks(candidate.service) > 0 {

@@ -5,6 +5,9 @@
 //! Normally, all parts of a network have the same size. An overlay network is *small* if these parts are
 //! smaller than a `/24`. From feature level 7 on, a node gets a *wide* part of a small network if one task of
 //! each service would not fit into a normal part.
+//!
+//! The virtual IPs of services come from a separate range of the network (`service_subnet`). A service can
+//! also have an address outside of that range, and no node then gets the part that contains it.
 
 use super::Reason;
 use crate::{
@@ -60,6 +63,7 @@ impl<'a> NodeSubnets<'a> {
         load: &NodeLoad,
     ) -> Result<(), Reason> {
         container.network_names().try_for_each(|name| self.check_network(name, node, load))?;
+        // Networks in which the container demands a fixed address.
         let mut fixed =
             container.networks.iter().filter_map(|(name, settings)| Some((name, settings.address?)));
         fixed.try_for_each(|(name, address)| self.check_fixed_address(name, address, node))
@@ -76,6 +80,7 @@ impl<'a> NodeSubnets<'a> {
         let network = self.networks.get(name).filter(|network| network.spec.driver == NetworkDriver::Overlay);
         let owner = network.and_then(|network| network.nodes.iter().find(|(_, part)| part.contains(address)));
         match owner {
+            // The address is in another node's part, or is one of the reserved addresses of this node's part.
             Some((id, part))
                 if *id != node.id || address <= part.gateway() || address == part.last_address() =>
             {
@@ -137,13 +142,18 @@ impl<'a> NodeSubnets<'a> {
             None => Vec::new(),
         };
         let is_free = |subnet: Subnet| {
-            // See `count_service_parts`.
+            // A part that contains the virtual IP of a service is not given to a node.
             let has_service_address = driver == NetworkDriver::Overlay
                 && network.services.values().any(|address| subnet.contains(*address));
             !has_service_address && !assigned.iter().any(|other| other.overlaps(subnet))
         };
-        let mut wide = self.cluster_size.into_iter().flat_map(|nodes| list_wide_parts(network, nodes));
-        if let Some(subnet) = wide.find(|subnet| is_free(*subnet)) {
+        // A wide part is preferred, if the network needs one. Otherwise, the node gets the next free normal
+        // part.
+        let wide_parts = match self.cluster_size {
+            Some(cluster_size) => list_wide_parts(network, cluster_size),
+            None => Vec::new(),
+        };
+        if let Some(subnet) = wide_parts.into_iter().find(|subnet| is_free(*subnet)) {
             new_nodes.nodes.insert(node, subnet);
             return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
         }
@@ -162,12 +172,12 @@ impl<'a> NodeSubnets<'a> {
 fn check_free_part(network: &Network, new_nodes: Option<&NewNodes>) -> Result<(), Reason> {
     let added = new_nodes.into_iter().flat_map(|new_nodes| new_nodes.nodes.values());
     let used_parts = match find_small_prefix(network) {
-        // A wide part takes the space of several normal parts.
-        Some(usual) => network
+        // Count in normal parts. A wide part whose prefix is n bits shorter takes the space of 2^n of them.
+        Some(normal_prefix) => network
             .nodes
             .values()
             .chain(added)
-            .map(|part| 1_usize << usual.saturating_sub(part.prefix()))
+            .map(|part| 1_usize << normal_prefix.saturating_sub(part.prefix()))
             .sum(),
         None => network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len()),
     };
@@ -183,24 +193,27 @@ fn check_free_part(network: &Network, new_nodes: Option<&NewNodes>) -> Result<()
     )))
 }
 
-/// Returns the prefix of the usual node subnet of an overlay network, if that is smaller than a `/24`.
+/// Returns the prefix length of a normal part, if the network is small. The network `ingress` never counts as
+/// small.
 fn find_small_prefix(network: &Network) -> Option<u8> {
     let driver = network.spec.driver;
     let prefix = driver.node_subnet(network.subnet, 0)?.prefix();
     (driver == NetworkDriver::Overlay && prefix > 24 && *network.name != *INGRESS_NETWORK).then_some(prefix)
 }
 
-/// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the
-/// largest first. Each of the cluster's nodes can still get a subnet.
+/// Returns the possible wide parts of a small network, the largest first. Returns none unless one task of
+/// each service would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
+/// still get a part.
 fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
     let is_crowded = |prefix: &u8| network.services.len() + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
-    let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
+    let Some(normal_prefix) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
     let for_services = network.spec.driver.service_subnet(network.subnet);
     let is_for_nodes = |part: &Subnet| {
         !part.overlaps(for_services) && !network.services.values().any(|address| part.contains(*address))
     };
-    // Half of the network would leave nothing for the nodes that join later.
-    let sizes = (network.subnet.prefix() + 2..usual)
+    // The largest size is a quarter of the network (a prefix that is 2 bits longer), because half of it would
+    // leave nothing for the nodes that join later.
+    let sizes = (network.subnet.prefix() + 2..normal_prefix)
         .map(|prefix| network.subnet.split(prefix).filter(is_for_nodes).collect::<Vec<_>>());
     sizes.filter(|parts| parts.len() >= cluster_size).flatten().collect()
 }

@@ -11,13 +11,17 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Returns whether tasks of this template are never preempted: they would not start again, other tasks need
-/// them for their volumes, or they have data. Such data often binds a task to its node, so it would stay
-/// down. A negative priority says that this is acceptable.
+/// Returns whether tasks of this template are never preempted. These are:
+///
+/// * tasks that would not start again: single containers as from `wharf run`, tasks with the restart policy
+///   `none`, and commands in another container (`exec_in`),
+/// * CSI drivers, which other tasks need for their volumes,
+/// * tasks with data, which often binds a task to its node, so that it would stay down. A negative priority
+///   says that this is acceptable.
 pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemplate) -> bool {
     let container = &template.container;
     let has_data = container.mounts.iter().any(|mount| {
-        // The content of an anonymous volume would be lost.
+        // The second condition includes anonymous volumes, whose content would be lost.
         mount.holds_writable_data() || (!mount.read_only && matches!(mount.kind, MountKind::Volume { .. }))
     });
     service.is_run()
@@ -60,14 +64,17 @@ impl<'a> Preemptor<'a> {
         Preemptor { state, service, priority, needed: state.list_needed_services(service) }
     }
 
-    /// Returns whether one of the service's tasks without a node is worth preempting others.
+    /// Returns whether one of the service's tasks may preempt others. It must wait for a node, be going to
+    /// stay, and be needed in its slot.
     pub(crate) fn is_entitled(&self, task: &Task) -> bool {
         let state = self.state;
         let service = self.service;
-        // An update is about to replace a task of an older template, unless it waits for a decision.
+        // A task of an older template is not worth it, because the update is about to replace it. This does
+        // not hold while the update is paused, or waits for the verdict on a canary.
         let is_current =
             task.template_version == service.template_version || service.is_paused() || service.runs_canary();
-        // The slot has a task that can stay where it is.
+        // The slot does not need the task if it has another one that can stay on its node. That task must
+        // have the same version, unless the update is paused.
         let is_filled = state.slot_tasks(task.service, task.slot).any(|other| {
             let node = other.node.and_then(|node| state.node(node));
             let must_move = || state.level() >= Level::SEVENTH && state.breaks_affinity(other);
@@ -77,13 +84,15 @@ impl<'a> Preemptor<'a> {
         });
         let needs_node = task.is_wanted() && task.node.is_none() && !service.removing;
         let is_useful = is_current && !is_filled;
+        // If the node of the slot's lost task has come back, that task may keep the slot.
         needs_node && is_useful && !state.has_returned_predecessor(task)
     }
 
     /// Returns the tasks on a node that the service may preempt.
     pub(crate) fn list_victims(&self, node: NodeId) -> Vec<&'a Task> {
         let state = self.state;
-        // Tasks that use the namespaces of another task would stop with it, whatever their priority is.
+        // A task whose namespaces others use is no victim, because they would stop with it, whatever their
+        // priority is.
         let allocations = state.list_live_tasks(node).filter_map(|task| task.allocation.as_ref());
         let owners: BTreeSet<TaskId> =
             allocations.flat_map(|allocation| allocation.namespace_owners.values().copied()).collect();

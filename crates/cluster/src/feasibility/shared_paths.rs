@@ -2,7 +2,8 @@
 //!
 //! If `app` writes to `/srv/media` and `web` mounts `/srv/media/public`, both mean the same files, so `web`
 //! has to run on the node of `app`. The state records each written path as a *directory* of a slot, with its
-//! node.
+//! node. A `DirectoryKey` names it: service, slot and path (`source`). Two paths *overlap* if they are equal,
+//! or one contains the other.
 //!
 //! * `SharedPaths` is the placement filter.
 //! * `State::find_split_path` finds services that already run apart from their data.
@@ -45,8 +46,9 @@ impl<'a> SharedPaths<'a> {
         SharedPaths { state, stacks: RefCell::default() }
     }
 
-    /// Rejects a node for a reader, or for a slot that has no directory yet, if another service has this
-    /// path, or one around or within it, on another node.
+    /// Rejects `node` if another service of the stack has a directory that overlaps a path of `candidate`,
+    /// but only on other nodes. This applies to the paths that the task only reads, and to written paths for
+    /// which its slot has no directory yet.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
         for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
@@ -75,6 +77,7 @@ impl<'a> SharedPaths<'a> {
     fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let state = self.state;
         let has_directories = candidate.template.container.data_directories().next().is_some();
+        // Tests activate the planted bug to prove that the simulation detects it.
         if !has_directories
             || state.level() < Level::SEVENTH
             || planted_bugs::is_active(Bug::DirectoriesIgnored)
@@ -86,7 +89,8 @@ impl<'a> SharedPaths<'a> {
         keys
     }
 
-    /// Returns the paths that a replica only reads. They never become its directories.
+    /// Returns the paths that a replica only reads. They never become its directories. Global services and
+    /// single containers (runs) are not constrained by what they read.
     fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let Slot::Replica(slot) = candidate.slot else { return Vec::new() };
         if self.state.level() < Level::SEVENTH {
@@ -115,8 +119,8 @@ impl<'a> SharedPaths<'a> {
     }
 }
 
-/// Returns the directory of another service that overlaps the path of `key`, unless `node` has such a
-/// directory.
+/// Returns a directory of another service that overlaps the path of `key`, and whose node the candidate could
+/// go to instead. Returns `None` if `node` itself has an overlapping directory.
 fn find_directory_elsewhere(
     state: &State,
     paths: &StackPaths,
@@ -144,6 +148,7 @@ fn list_other_services<'a>(
 
 /// Returns the users of a path, and the users of the paths around and within it.
 fn list_overlapping<'a>(paths: &'a StackPaths, path: &'a str) -> impl Iterator<Item = &'a Users> {
+    // Paths that begin with `path` follow it in the sorted map. The slash tells `/srv/a/b` from `/srv/ab`.
     let longer = paths.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
     let inner = longer.map_while(move |(other, users)| Some((other.strip_prefix(path)?, users)));
     let inner = inner.filter(|(rest, _)| rest.starts_with('/')).map(|(_, users)| users);
@@ -180,12 +185,12 @@ pub struct SplitPath<'a> {
 }
 
 impl State {
-    /// Returns a path of a service whose node lacks what another service of its stack writes to that path,
-    /// around or within it.
+    /// Returns a path that a service mounts, while another service of its stack writes to an overlapping path
+    /// only on other nodes. The service then does not see these files.
     #[must_use]
     pub fn find_split_path(&self, service: &Service) -> Option<SplitPath<'_>> {
-        let template = &service.spec.template;
-        let container = &template.container;
+        let container = &service.spec.template.container;
+        // Each path that the service mounts, and whether it writes there.
         let written = container.data_directories().map(|source| (source, true));
         let sources = written.chain(container.list_read_directories().map(|source| (source, false)));
         let sources: BTreeSet<(&str, bool)> =
@@ -194,35 +199,55 @@ impl State {
             return None;
         }
         let paths = self.list_written_paths(&service.name.stack);
-        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
-        // Finds another service that writes the path on none of the nodes in `own`, which maps nodes to
-        // slots.
-        let compare = |source: &str, is_writer: bool, own: &BTreeMap<NodeId, u32>| {
-            let (node, slot) = own.first_key_value()?;
-            let apart = list_other_services(&paths, source, &service.name.service)
-                .filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
-            let other =
-                apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
-            let key = DirectoryKey { service: service.name.clone(), slot: *slot, source: source.into() };
-            Some(SplitPath { key, node: *node, is_writer, other: self.directory(&other.key)? })
-        };
         sources.into_iter().find_map(|(source, is_writer)| {
             if is_writer {
-                // Each replica of a writer has its own data.
-                let own = paths.get(source)?.get(&service.name.service)?;
-                let own = own.iter().map(|(node, directory)| (*node, directory.key.slot)).collect();
-                return compare(source, is_writer, &own);
+                // Each replica of a writer has its own data, so it suffices if one of them is with the other
+                // service.
+                let directories = paths.get(source)?.get(&service.name.service)?;
+                let slots_by_node =
+                    directories.iter().map(|(node, directory)| (*node, directory.key.slot)).collect();
+                return self.find_writer_apart(&paths, service, source, is_writer, &slots_by_node);
             }
+            // Without a writer, the tasks need not be examined.
             list_overlapping(&paths, source).next()?;
+            // Every reader needs the files, so each is checked alone.
             let mut readers = self.tasks_of(service.id).filter(|task| task.is_wanted() && !task.is_final());
             readers.find_map(|task| {
                 let Slot::Replica(slot) = task.slot else { return None };
-                compare(source, is_writer, &BTreeMap::from([(task.node?, slot)]))
+                self.find_writer_apart(
+                    &paths,
+                    service,
+                    source,
+                    is_writer,
+                    &BTreeMap::from([(task.node?, slot)]),
+                )
             })
         })
     }
 
-    /// Returns the directories on nodes' own disks that the services of a stack still mount.
+    /// Finds another service that writes to a path which overlaps `source`, but on none of the nodes in
+    /// `slots_by_node`. These are nodes on which `service` uses `source`, each with a slot that runs there.
+    fn find_writer_apart(
+        &self,
+        paths: &StackPaths,
+        service: &Service,
+        source: &str,
+        is_writer: bool,
+        slots_by_node: &BTreeMap<NodeId, u32>,
+    ) -> Option<SplitPath<'_>> {
+        let (node, slot) = slots_by_node.first_key_value()?;
+        // The placement rules are the same for all replicas, so any slot will do.
+        let candidate =
+            Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) };
+        let apart = list_other_services(paths, source, &service.name.service)
+            .filter(|nodes| !nodes.keys().any(|node| slots_by_node.contains_key(node)));
+        let other = apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
+        let key = DirectoryKey { service: service.name.clone(), slot: *slot, source: source.into() };
+        Some(SplitPath { key, node: *node, is_writer, other: self.directory(&other.key)? })
+    }
+
+    /// Returns the directories that the services of a stack still mount, and that a node has confirmed to be
+    /// on its own disk.
     fn list_written_paths(&self, stack: &str) -> StackPaths {
         let mut paths = StackPaths::new();
         for directory in self.directories_of_stack(stack).filter_map(|key| self.directory(key)) {

@@ -11,8 +11,10 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Creates or replaces a record. `expected_version` is 0 for a new one.
+/// Creates or replaces a record. `expected_version` is 0 for a new one. The groups and the provider to which
+/// it refers must exist.
 pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version: u64) -> Handler<'a> {
+    // Controllers below feature level 6 do not know the field `issued` of a secret.
     let level = match value {
         AccessValue::Account(account)
             if account.secret.as_ref().is_some_and(|secret| secret.issued.is_some()) =>
@@ -65,14 +67,15 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
     })
 }
 
-/// Removes the logins that the new settings of a provider may no longer admit.
+/// If `value` changes a provider, removes the logins that its new settings may no longer admit. A login is an
+/// account that the provider has created.
 fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
     let stored = state.access_record(value.kind(), name).map(|record| &record.value);
-    let (Some(AccessValue::Provider(stored)), AccessValue::Provider(next)) = (stored, value) else {
+    let (Some(AccessValue::Provider(stored)), AccessValue::Provider(changed)) = (stored, value) else {
         return Vec::new();
     };
     let ended = state.access_records(AccessKind::Account).filter(|record| {
-        matches!(&record.value, AccessValue::Account(login) if login.provider == name && stored.ends_login(next, login))
+        matches!(&record.value, AccessValue::Account(login) if login.provider == name && stored.ends_login(changed, login))
     });
     ended
         .map(|record| Event::AccessRemoved {
@@ -98,6 +101,8 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
                 provider.name
             )));
         }
+        // `is_direct` marks the record that the command names, unlike the accounts that go with their
+        // provider.
         let mut events = vec![Event::AccessRemoved { kind, name: record.name.clone(), is_direct: true }];
         for member in state.access_records(AccessKind::Account) {
             let AccessValue::Account(account) = &member.value else { continue };
@@ -117,22 +122,25 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
     })
 }
 
+/// Returns the event that stores a record with a new version.
 fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
     // A CA rotation waits for the tokens that were created before it. So a token with a new secret gets a new
     // time of creation.
     let is_reset = |stored: &AccessValue| state.level() >= Level::SIXTH && has_new_token_text(stored, &value);
     let stored = state.access_record(value.kind(), name).filter(|stored| !is_reset(&stored.value));
     let created = stored.map_or(state.now(), |stored| stored.created);
-    // The first id is 0, which stands for a missing record.
+    // The version is never 0, because an expected version of 0 stands for a missing record.
     let version = state.next_id().max(1);
     Event::AccessStored {
         record: Arc::new(AccessRecord { name: name.into(), version, created, updated: state.now(), value }),
     }
 }
 
-fn has_new_token_text(stored: &AccessValue, next: &AccessValue) -> bool {
-    let (AccessValue::Account(stored), AccessValue::Account(next)) = (stored, next) else { return false };
-    next.kind == AccountKind::Token && stored.secret != next.secret
+fn has_new_token_text(stored: &AccessValue, changed: &AccessValue) -> bool {
+    let (AccessValue::Account(stored), AccessValue::Account(changed)) = (stored, changed) else {
+        return false;
+    };
+    changed.kind == AccountKind::Token && stored.secret != changed.secret
 }
 
 /// Returns the groups that a record refers to.

@@ -40,13 +40,15 @@ impl User<'_> {
     pub(crate) fn check_rollback(&self, name: &ServiceName, to: Option<u64>) -> Result<(), Refusal> {
         self.check_service(Action::Deploy, name)?;
         let events = derive_events(self.state, &Command::UndoRollout { service: name.clone(), to });
-        events.unwrap_or_default().iter().try_for_each(|event| match event {
-            // Other services of the stack can return with it.
-            Event::ServiceUpdated { id, spec, .. } => {
-                self.check_single_spec(self.state.service(*id).map_or(name, |service| &service.name), spec)
+        // If the rollback is rejected, there is nothing to check, and the state machine gives the reason.
+        for event in &events.unwrap_or_default() {
+            if let Event::ServiceUpdated { id, spec, .. } = event {
+                // Other services of the stack can be rolled back too, so each is checked under its own name.
+                let updated_name = self.state.service(*id).map_or(name, |service| &service.name);
+                self.check_single_spec(updated_name, spec)?;
             }
-            _ => Ok(()),
-        })
+        }
+        Ok(())
     }
 }
 
@@ -67,6 +69,6 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
     if !may_use_more || state.quotas().next().is_none() {
         return Ok(());
     }
-    // The state machine gives the reason for a rejected command.
+    // A rejected command has no events, and so passes here. The state machine then gives the reason.
     check_usage(state, &derive_events(state, command).unwrap_or_default())
 }

@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl<'a> Planner<'a> {
-    /// Removes ended tasks and old refusals from the record.
+    /// Removes ended tasks from the record, and expired refusals: the notes that the driver has no capacity
+    /// for a node.
     pub(super) fn forget_ended_tasks(&mut self) {
         for (node, attachment) in &mut self.csi.attachments {
             let count = attachment.tasks.len();
@@ -21,6 +22,7 @@ impl<'a> Planner<'a> {
             if attachment.tasks.len() < count {
                 attachment.last_used = self.now;
             }
+            // The node has left the cluster, so it can no longer unmount the volume, which is only detached.
             if self.state.node(*node).is_none() {
                 attachment.is_given_up = true;
                 attachment.is_leaving = true;
@@ -41,7 +43,10 @@ impl<'a> Planner<'a> {
             let Some(node) = task.node.and_then(|node| self.state.node(node)) else { continue };
             let attachment = self.csi.attachments.get(&node.id);
             let is_admitted = attachment.is_some_and(|own| own.tasks.contains(&task.id));
-            if is_admitted && attachment.is_some_and(|own| own.context.is_some()) {
+            // The context is set once the volume is attached. Until then, the node is checked even for an
+            // admitted task, because the driver can still refuse it.
+            let is_attached = attachment.is_some_and(|own| own.context.is_some());
+            if is_admitted && is_attached {
                 continue;
             }
             let plugin = match self.check_node(task, node) {
@@ -51,7 +56,10 @@ impl<'a> Planner<'a> {
                     continue;
                 }
             };
-            if !is_admitted && !self.admit(task, node, plugin) {
+            if is_admitted {
+                continue;
+            }
+            if !self.try_admit(task, node, plugin) {
                 waiting.push((&**node, plugin));
             }
         }
@@ -74,15 +82,17 @@ impl<'a> Planner<'a> {
                 None => return Ok(plugin),
             },
         };
-        // Nothing would replace the task of a run.
+        // A run is a single container, as from `wharf run`, whose task is never replaced. So it waits instead
+        // of being stopped.
         if self.state.service(task.service).is_some_and(|service| !service.is_run()) {
             self.misplaced.push(task.id);
         }
         Err(Obstacle(reason))
     }
 
-    /// If the volume can be on only one node, returns the ready node whose admitted task will keep using it.
-    /// Other tasks may have been placed elsewhere while that node was down.
+    /// Returns the node that keeps a volume which can be on only one node: a ready node that is not being
+    /// drained, and has an admitted task that should keep running. Other tasks may have been placed elsewhere
+    /// while that node was down.
     fn find_keeping_node(&self) -> Option<&'a Node> {
         if !self.spec.is_for_one_node() {
             return None;
@@ -97,7 +107,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds a task to the attachment of its node. Returns false if it has to wait.
-    fn admit(&mut self, task: &Task, node: &Node, plugin: &CsiPlugin) -> bool {
+    fn try_admit(&mut self, task: &Task, node: &Node, plugin: &CsiPlugin) -> bool {
+        // Without a handle, the driver has not created the volume yet.
         let Some(volume_id) = self.csi.storage.handle.as_ref().map(|handle| handle.id.clone()) else {
             return false;
         };
@@ -119,14 +130,18 @@ impl<'a> Planner<'a> {
         true
     }
 
-    /// Returns why a task cannot use the volume beside the tasks that were admitted.
+    /// Returns why a task cannot be admitted on `node` now. It has to wait if:
+    ///
+    /// * another node has an admitted task or an active attachment, and the volume can be on only one node,
+    /// * the sharing mode excludes it because of another admitted task, or
+    /// * the previous attachment on its own node is still being undone.
     fn find_conflict(&self, task: &Task, node: &Node) -> Option<String> {
         for (id, attachment) in &self.csi.attachments {
             let name = &attachment.node_name;
             let is_own_node = *id == node.id;
-            let excludes_node = !is_own_node && self.spec.is_for_one_node();
+            let blocks_other_nodes = !is_own_node && self.spec.is_for_one_node();
             let mut others = attachment.tasks.iter().filter_map(|id| self.state.task(*id));
-            let other = others.find(|other| excludes_node || self.exclude_each_other(task, other));
+            let other = others.find(|other| blocks_other_nodes || self.exclude_each_other(task, other));
             if let Some(other) = other {
                 let is_down = self.state.node(*id).is_some_and(|node| node.status.state == NodeState::Down);
                 let hint = if is_down {
@@ -136,13 +151,14 @@ impl<'a> Planner<'a> {
                 };
                 return Some(format!("{} uses it on {name}{hint}", self.state.task_name(other)));
             }
-            if (excludes_node && attachment.is_active()) || (is_own_node && attachment.is_leaving) {
+            if (blocks_other_nodes && attachment.is_active()) || (is_own_node && attachment.is_leaving) {
                 return Some(format!("it has to leave {name} first"));
             }
         }
         None
     }
 
+    /// Returns whether the volume's sharing mode forbids two tasks to use it at the same time.
     fn exclude_each_other(&self, first: &Task, second: &Task) -> bool {
         match self.spec.sharing {
             CsiSharing::All | CsiSharing::ReadOnly => false,

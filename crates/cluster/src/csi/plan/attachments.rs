@@ -45,6 +45,7 @@ impl Planner<'_> {
     fn plan_setup(&mut self, id: NodeId, attachment: &CsiAttachment) {
         let name = &attachment.node_name;
         let object = (&*attachment.key, &*attachment.volume_id);
+        // The context is the driver's answer to `Attach`, so without it the volume is not attached yet.
         let Some(context) = attachment.context.clone() else { return self.attach(id, attachment) };
         let Some(node) = self.state.node(id).filter(|node| node.status.state == NodeState::Ready) else {
             return;
@@ -59,11 +60,14 @@ impl Planner<'_> {
         }
     }
 
+    /// Plans the attach call, or marks the volume as attached if its driver needs no such call.
     fn attach(&mut self, node: NodeId, attachment: &CsiAttachment) {
+        // The driver has recently had no capacity for this node, so it is not asked again yet.
         if self.csi.refusals.contains_key(&node) {
             return;
         }
-        // Only a driver whose volumes exist already can do without a controller.
+        // A controller plugin is the part of a driver that creates and attaches volumes. A driver may lack
+        // one only if its volumes exist already.
         let needs_controller = self.csi.storage.origin != CsiOrigin::Existing
             || self.state.services_of_csi_driver(self.driver(), CsiRole::Controller).next().is_some();
         if needs_controller {
@@ -77,7 +81,9 @@ impl Planner<'_> {
             }
         }
         // The driver needs no attach call. An empty context marks the volume as attached.
-        self.csi.attachments.entry(node).and_modify(|own| own.context = Some(BTreeMap::new()));
+        if let Some(stored) = self.csi.attachments.get_mut(&node) {
+            stored.context = Some(BTreeMap::new());
+        }
     }
 
     /// Returns whether a node keeps the volume without an admitted task, because it will probably need it
@@ -85,11 +91,14 @@ impl Planner<'_> {
     fn may_stay(&self, node: NodeId, attachment: &CsiAttachment, waiting: &[(&Node, &CsiPlugin)]) -> bool {
         let is_needed_elsewhere =
             self.spec.is_for_one_node() && waiting.iter().any(|(other, _)| other.id != node);
+        let is_attached = attachment.context.is_some();
+        // A hold keeps all tasks from using the volume, for example during a restore.
+        let is_on_hold = self.volume.hold.is_some();
         let must_go = attachment.is_leaving
-            || attachment.context.is_none()
+            || !is_attached
             || is_needed_elsewhere
             || self.volume.removing
-            || self.volume.hold.is_some()
+            || is_on_hold
             || self.state.node(node).is_none_or(|node| node.must_release_tasks());
         let has_next_task = || self.users.iter().any(|task| task.node == Some(node) && task.is_wanted());
         !must_go && (self.now < attachment.last_used.plus(LINGER_TIME) || has_next_task())
@@ -112,6 +121,8 @@ impl Planner<'_> {
             ));
         } else if attachment.needs_detach {
             let Some((agent, plugin)) = self.choose_controller(&self.list_places()) else { return };
+            // In these cases the driver may not know the volume or the node, so "not found" counts as
+            // success.
             let may_be_gone = attachment.is_given_up || attachment.context.is_none() || self.volume.removing;
             let action = Action::Detach { node: id, node_id: attachment.node_id.clone(), may_be_gone };
             self.add_call(format!("detach it from {name}"), (agent, Some(plugin)), object, action);

@@ -12,18 +12,21 @@ use crate::{
 };
 
 impl Planner<'_> {
-    /// Plans the calls for all objects. `waiting` has the nodes of tasks that were not admitted. Returns true
-    /// if the volume is being removed, and nothing is left of it.
+    /// Plans the calls for all objects. `waiting` has the nodes of the tasks that wait for the volume, with
+    /// their plugins. `has_job` is true while a snapshot or restore runs.
+    ///
+    /// Returns true if the volume is being removed, and nothing is left of it.
     pub(super) fn plan_objects(&mut self, waiting: &[(&Node, &CsiPlugin)], has_job: bool) -> bool {
-        // Nothing is deleted before the last node has lost the volume.
+        // Nothing is deleted before the volume is detached from all nodes.
         if self.volume.removing && !self.csi.attachments.is_empty() {
             return false;
         }
         self.plan_copies(has_job);
         let storage = self.csi.storage.clone();
         if self.volume.removing {
-            // Snapshots are deleted first. But a driver may refuse that while the volume depends on a
-            // snapshot, so failed deletions do not block the deletion of the volume.
+            // The calls so far delete snapshots, and the volume waits for them. But a driver may refuse to
+            // delete a snapshot while the volume depends on it, so the volume does not wait for calls that
+            // have failed.
             let has_pending_call =
                 self.plan.calls.iter().any(|call| !self.csi.failures.contains_key(&call.purpose));
             if has_pending_call {
@@ -35,8 +38,9 @@ impl Planner<'_> {
         if let Some((node, plugin)) = waiting.first()
             && storage.handle.is_none()
         {
-            // A request that may have had its effect is repeated unchanged.
+            // An earlier request may have taken effect, so it is repeated with the same place.
             let place = storage.requested.clone().unwrap_or_else(|| plugin.topology.clone());
+            // If the driver has no capacity in the node's own place, the node is avoided for a while.
             let for_node = (!place.is_empty() && place == plugin.topology).then_some(node.id);
             self.create(&storage, "it", place, for_node);
         }
@@ -65,6 +69,7 @@ impl Planner<'_> {
                 }
                 CsiCopyState::Refused(_) => {}
                 _ if object.handle.as_ref().is_some_and(|handle| !handle.is_incomplete) => {}
+                // The idempotent creation is repeated until the driver reports the copy as complete.
                 CsiCopyState::Pending | CsiCopyState::Kept => {
                     let place = object.requested.as_ref().or(self.csi.storage.requested.as_ref());
                     self.create(object, &noun, place.cloned().unwrap_or_default(), None);
@@ -75,10 +80,11 @@ impl Planner<'_> {
 
     /// Plans the creation of an object, which users know as `noun`.
     fn create(&mut self, object: &CsiObject, noun: &str, place: Topology, for_node: Option<NodeId>) {
-        let places = match self.list_places() {
-            places if places.is_empty() && !place.is_empty() => vec![place.clone()],
-            places => places,
-        };
+        // The controller plugin must be where the present volume is, or else in the requested place.
+        let mut places = self.list_places();
+        if places.is_empty() && !place.is_empty() {
+            places.push(place.clone());
+        }
         let Some((agent, plugin)) = self.choose_controller(&places) else { return };
         if !plugin.can_create && !object.origin.is_snapshot() {
             let driver = self.driver();
@@ -90,28 +96,34 @@ impl Planner<'_> {
         self.add_call(format!("create {noun}"), (agent, Some(plugin)), (&object.key, ""), action);
     }
 
-    /// Returns whether deleting an object would delete data that has to stay. At feature level 5, a restore
-    /// could leave several objects in one fixed directory: the directory of the present data, or of an
-    /// existing volume (`x-wharf-id`).
+    /// Returns whether deleting an object would delete data that has to stay.
+    ///
+    /// An option such as `subDir` makes a driver use one fixed directory for all volumes. At feature level 5,
+    /// a restore could create several objects in this directory, and deleting one would delete the files of
+    /// all. So only the present volume may be deleted, and not even that one if the directory belongs to
+    /// existing storage (`x-wharf-id`).
     fn is_directory_needed(&self, object: &CsiObject) -> bool {
-        let is_present = object.key == self.csi.storage.key;
+        let is_present_volume = object.key == self.csi.storage.key;
         !object.origin.is_snapshot()
             && find_fixed_directory(&self.volume.spec).is_some()
-            && (!is_present || !self.spec.existing_id.is_empty())
+            && (!is_present_volume || !self.spec.existing_id.is_empty())
     }
 
     /// Plans the deletion of an object, which users know as `noun`. Returns true if there is nothing to
     /// delete.
     fn delete(&mut self, object: &CsiObject, noun: &str) -> bool {
+        // Existing storage was created by somebody else, so the cluster never deletes it.
         if object.origin == CsiOrigin::Existing || self.is_directory_needed(object) {
             return true;
         }
         match (&object.handle, &object.requested) {
+            // The object was never created, or is deleted.
             (None, None) => return true,
             // The driver may have created the object. Only repeating the creation reveals the id to delete.
             (None, Some(place)) => self.create(object, noun, place.clone(), None),
             (Some(handle), _) => {
-                // A snapshot has only the place for which its volume was requested.
+                // The handle of a snapshot has no topology, so the place for which its volume was requested
+                // is used.
                 let requested =
                     object.requested.iter().filter(|place| object.origin.is_snapshot() && !place.is_empty());
                 let places: Vec<Topology> = handle.topology.iter().chain(requested).cloned().collect();
