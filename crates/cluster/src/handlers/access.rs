@@ -1,4 +1,7 @@
 //! Commands that store and remove accounts, groups, permits, quotas and providers.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{

@@ -1,4 +1,7 @@
 //! Commands about the audit log and its server.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -10,6 +13,7 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// Adds entries to the audit log that belong to no command.
 pub(crate) fn record(entries: &[AuditEntry]) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |_| {
         entries.iter().map(|entry| Event::AuditRecorded { entry: Box::new(entry.clone()) }).collect()
@@ -19,7 +23,8 @@ pub(crate) fn record(entries: &[AuditEntry]) -> Handler<'_> {
 /// Sets the server that receives the audit log. A new URL receives all stored entries. With the same URL, for
 /// example after a change of the password, the delivery continues where it was.
 pub(crate) fn set_server(server: Option<&AuditServer>) -> Handler<'_> {
-    // The controller adds the origin of the URL. The path and the query can contain a key.
+    // The entry does not name the URL, whose path and query can contain a key. `describe_command` in the
+    // controller adds only the URL's origin.
     let audit = move |_: &State| AuditEntry::new("audit.set-server", "");
     let redact = |command: &mut Command| {
         if let Command::SetAuditServer { server: Some(server) } = command {
@@ -39,6 +44,8 @@ pub(crate) fn set_server(server: Option<&AuditServer>) -> Handler<'_> {
     })
 }
 
+/// Records that the server at `url` has accepted the entries up to the number `sequence`. The command is
+/// ignored if the server has changed since, or a later entry is already confirmed.
 pub(crate) fn confirm_delivery(url: &str, sequence: u64) -> Handler<'_> {
     let redact = |command: &mut Command| {
         if let Command::ConfirmAuditDelivery { url, .. } = command {

@@ -1,4 +1,7 @@
 //! Commands of rebalancing. [`crate::rebalance`] decides which tasks move.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -11,6 +14,8 @@ use crate::{
     state::{Rejection, State},
 };
 
+/// Sets whether the cluster rebalances by itself, and whether it checks that it could absorb the loss of a
+/// node.
 pub(crate) fn set(settings: BalanceSettings) -> Handler<'static> {
     let audit = move |_: &State| {
         let switches =
@@ -41,8 +46,8 @@ pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
         }
         let id = TaskId(state.next_id());
         let template_version = service.template_version;
-        // The orchestrator lets the successor run, because it knows what has to end first.
         let slot = candidate.slot;
+        // The successor is only prepared. The orchestrator starts it, because it knows what has to end first.
         let desired = DesiredState::Ready;
         let mut events = vec![Event::TaskCreated {
             id,

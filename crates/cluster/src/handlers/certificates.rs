@@ -2,6 +2,9 @@
 //!
 //! A *holder* is an identity with a certificate: a node, a controller, an admin or a registry. During a
 //! rotation, both CAs are trusted. The rotation can finish when all holders have stored the new CA.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     cluster::rotate_token,
@@ -31,8 +34,10 @@ fn find_or_create(state: &State, role: HolderRole, id: &str) -> CertificateHolde
     state.certificate_holder(role, id).map_or_else(create, |holder| (**holder).clone())
 }
 
-/// Records the use of a certificate. `authority` is the hash of the newest CA that the holder has stored.
-/// Holders that cannot be revoked are only recorded to track a rotation.
+/// Records that a holder has a certificate, and has used it from `address`. `authority` is the hash of the
+/// newest CA that the holder has stored.
+///
+/// Nodes and controllers, whose certificates cannot be revoked, are only recorded to track a rotation.
 pub(crate) fn record<'a>(
     role: HolderRole,
     id: &'a str,
@@ -54,6 +59,7 @@ pub(crate) fn record<'a>(
     })
 }
 
+/// Revokes all certificates of an admin or a registry. A repeated revocation keeps the first time.
 pub(crate) fn revoke(role: HolderRole, id: &str) -> Handler<'_> {
     let audit = move |_: &State| AuditEntry::new("certificate.revoke", format!("{role} {id}"));
     Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
@@ -68,6 +74,7 @@ pub(crate) fn revoke(role: HolderRole, id: &str) -> Handler<'_> {
     })
 }
 
+/// Starts the rotation to a new CA, and gives the join tokens new secrets.
 pub(crate) fn start_rotation<'a>(
     authority: &'a NewAuthority,
     tokens: &'a BTreeMap<JoinRole, String>,
@@ -88,18 +95,17 @@ pub(crate) fn start_rotation<'a>(
         }
         let rotation = Box::new(Rotation { authority: authority.clone(), started: state.now() });
         let mut events = vec![Event::RotationStarted { rotation }];
-        // Whoever has the old key from a backup also has the old secrets, and could join with them
-        // afterwards.
+        // The join tokens are replaced too, because whoever has the old CA key from a backup also has the old
+        // tokens, and could join with them after the rotation.
         for (role, secret) in tokens {
-            events.extend(
-                rotate_token(*role, secret, state.token(*role).and_then(|token| token.expires))
-                    .derive_events(state)?,
-            );
+            let expires = state.token(*role).and_then(|token| token.expires);
+            events.extend(rotate_token(*role, secret, expires).derive_events(state)?);
         }
         Ok(events)
     })
 }
 
+/// Ends the trust in the old CA. Without `force`, all holders must have stored the new CA.
 pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
     let audit = move |_: &State| {
         AuditEntry::new("authority.finish-rotation", "").with_detail(if force { "forced" } else { "" })
@@ -124,7 +130,8 @@ pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
                 waiting[..waiting.len().min(MAX_NAMED_HOLDERS)].join(", ")
             )));
         }
-        // A stolen certificate of the old authority may have logged a browser in.
+        // All sessions of the web console end, because a stolen certificate of the old CA may have opened
+        // one.
         Ok([Event::RotationFinished].into_iter().chain(crate::handlers::console_sessions::end_all(state)).collect())
     })
 }

@@ -1,4 +1,7 @@
-//! Commands about the cluster itself: its creation, tokens, feature level and controllers.
+//! Commands about the cluster itself: its creation, join tokens, feature level and controllers.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     legacy,
@@ -62,7 +65,8 @@ pub(crate) fn rotate_token(role: JoinRole, secret: &str, expires: Option<Timesta
             secret: secret.to_owned(),
             created: state.now(),
             expires,
-            // Only for a clear error message when a machine joins with the previous secret.
+            // The previous secret is kept only for a clear error message when a machine joins with the
+            // previous secret.
             replaced: state.token(role).map(|token| token.secret.clone()),
         };
         Ok(vec![Event::TokenRotated { role, token }])
@@ -98,10 +102,12 @@ pub(crate) fn add_controller<'a>(name: &'a str, address: &'a str, level: Level) 
 pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, address: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::FIRST).with_effects(move |state| {
         let existing = state.controller(id);
-        // The first controller of a new cluster is added to the empty table. In any other table, an unknown
-        // controller was removed after the leader had read its address, and must not return. Below feature
-        // level 4, some controllers may have a version without this check. Their state would differ.
+        // Only the first controller of a new cluster is added by this command, to the empty table. In any
+        // other table, an unknown controller was removed after the leader had read its address, and must not
+        // return.
         let is_removed = existing.is_none() && state.controllers().next().is_some();
+        // Older controllers lack this check. All replicas must derive the same events, so it applies only
+        // from feature level 4 on.
         if is_removed && state.level() >= Level::FOURTH {
             return Ok(Vec::new());
         }
@@ -122,9 +128,9 @@ pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, addres
 pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("controller.remove", name_controller(state, id));
     Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
-        let controller = controller(state, id)?;
-        // At feature level 1, some controllers may have a version without this check. Their state would
-        // differ.
+        let controller = find_controller(state, id)?;
+        // Older controllers lack this check. All replicas must derive the same events, so it applies only
+        // from feature level 2 on.
         if state.level() >= Level::SECOND {
             check_other_voter(state, controller)?;
         }
@@ -138,7 +144,7 @@ pub(crate) fn set_controller_votes(id: ControllerId, votes: bool) -> Handler<'st
         AuditEntry::new(action, name_controller(state, id))
     };
     Rules::for_admins(Level::SECOND, audit).with_effects(move |state| {
-        let existing = controller(state, id)?;
+        let existing = find_controller(state, id)?;
         if existing.votes == votes {
             return Ok(Vec::new());
         }
@@ -150,6 +156,7 @@ pub(crate) fn set_controller_votes(id: ControllerId, votes: bool) -> Handler<'st
     })
 }
 
+/// Raises the feature level, and runs the migrations (see `legacy`) of the levels that the cluster reaches.
 pub(crate) fn raise_level(to: Level) -> Handler<'static> {
     Rules::for_controllers(to).with_events(move |state| {
         if to <= state.level() {
@@ -175,7 +182,7 @@ pub(crate) fn set_vault(id: &str) -> Handler<'_> {
         if info.vault == id {
             return Ok(Vec::new());
         }
-        // With another key, existing secrets could not be decrypted.
+        // The key is never replaced, because existing secrets could not be decrypted with another one.
         if !info.vault.is_empty() {
             return Err(Rejection::Conflict(
                 "the cluster already uses another key to encrypt secrets".to_owned(),
@@ -185,7 +192,7 @@ pub(crate) fn set_vault(id: &str) -> Handler<'_> {
     })
 }
 
-fn controller(state: &State, id: ControllerId) -> Result<&Controller, Rejection> {
+fn find_controller(state: &State, id: ControllerId) -> Result<&Controller, Rejection> {
     state.controller(id).ok_or_else(|| Rejection::missing("controller", id))
 }
 

@@ -1,4 +1,8 @@
-//! Commands that set the cluster's repository for backups, and record the backups of the state.
+//! Commands that set the cluster's repository for backups, and record the backups of the controllers'
+//! replicated state.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -11,6 +15,7 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// Sets the repository, or removes it if `repository` is `None`.
 pub(crate) fn set(repository: Option<&Arc<ClusterRepository>>) -> Handler<'_> {
     let audit = move |_: &State| match repository {
         Some(repository) => AuditEntry::new("cluster.set-repository", repository.policy.repository.as_str()),
@@ -29,6 +34,7 @@ pub(crate) fn set(repository: Option<&Arc<ClusterRepository>>) -> Handler<'_> {
     })
 }
 
+/// Checks that the cluster has a repository, and that no volume's backups use it.
 fn check_removal(state: &State) -> Result<(), Rejection> {
     if state.cluster_repository().is_none() {
         return Err(Rejection::not_found("the cluster has no repository for backups"));
@@ -45,13 +51,17 @@ fn check_removal(state: &State) -> Result<(), Rejection> {
     }
 }
 
+/// Records the result of a backup of the state. `due` is its time in the schedule, if any, and `node` has
+/// stored it. The command is ignored if the repository has been removed since.
 pub(crate) fn record_backup(
     due: Option<Timestamp>,
     result: &BackupResult,
     node: Option<NodeId>,
 ) -> Handler<'_> {
     Rules::for_controllers(Level::SEVENTH).with_events(move |state| {
-        let recorded = Event::StateBackupRecorded { due, result: result.clone(), node };
-        Vec::from_iter(state.cluster_repository().is_some().then_some(recorded))
+        if state.cluster_repository().is_none() {
+            return Vec::new();
+        }
+        vec![Event::StateBackupRecorded { due, result: result.clone(), node }]
     })
 }

@@ -1,5 +1,8 @@
 //! Commands that log browsers in to the web console, and out. A session is either the login of a browser, or
 //! a one-time link that a browser exchanges for a login. Sessions are identified by hashes.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -11,14 +14,18 @@ use crate::{
 };
 use std::{cmp::Reverse, sync::Arc};
 
-/// Largest number of logins of one holder, and of its links. A new one ends the oldest.
+/// Largest number of logins of one holder (the user or admin who logs in). The same limit applies to the
+/// holder's links. A new one ends the oldest.
 const MAX_PER_HOLDER: usize = 20;
 
 /// Stores a login or a link. `link` is the hash of the link that it uses up.
 pub(crate) fn open<'a>(session: &'a ConsoleSession, link: Option<&'a str>) -> Handler<'a> {
     let redact = |command: &mut Command| {
         if let Command::OpenConsoleSession { session, link } = command {
-            link.iter_mut().chain([&mut session.hash]).for_each(redact_text);
+            if let Some(link) = link {
+                redact_text(link);
+            }
+            redact_text(&mut session.hash);
         }
     };
     Rules::for_controllers(Level::SIXTH).with_secrets(redact).with_effects(move |state| {
@@ -42,7 +49,9 @@ pub(crate) fn open<'a>(session: &'a ConsoleSession, link: Option<&'a str>) -> Ha
             (stored.role, &stored.holder, stored.is_link) == (session.role, &session.holder, session.is_link)
         });
         own.sort_by_key(|stored| Reverse(stored.expires));
-        let ended = expired.into_iter().chain(own.into_iter().skip(MAX_PER_HOLDER - 1));
+        // The newest sessions stay, and leave one place for the new session.
+        let surplus = own.into_iter().skip(MAX_PER_HOLDER - 1);
+        let ended = expired.into_iter().chain(surplus);
         let ended = ended.map(|stored| stored.hash.as_str()).chain(link);
         let opened = Event::ConsoleSessionOpened { session: Arc::new(session.clone()) };
         Ok(ended.map(derive_end).chain([opened]).collect())

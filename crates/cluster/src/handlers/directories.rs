@@ -2,7 +2,11 @@
 //!
 //! Such data is on one node, so the state ties the directory of a slot to that node when a task is placed.
 //! The node's report then confirms the tie, or releases it if the path is not on a local disk. A user who has
-//! copied the data can choose another node.
+//! copied the data can choose another node. The `evidence` of a directory says whether it is only `Placed`,
+//! or `Confirmed`.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     nodes::find_node,
@@ -31,8 +35,8 @@ impl State {
     }
 }
 
-/// Returns the effects of a node's reports about the directories that its tasks use. Returns nothing if the
-/// state already matches.
+/// Records a node's reports about the directories that its tasks use. There are no events if the state
+/// already matches.
 pub(crate) fn report(node: NodeId, reports: &[DirectoryReport]) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| derive_report(state, node, reports))
 }
@@ -41,6 +45,7 @@ fn derive_report(state: &State, node: NodeId, reports: &[DirectoryReport]) -> Ve
     reports.iter().filter_map(|report| handle_report(state, node, report)).collect()
 }
 
+/// Returns the event for one report: a directory on a local disk is confirmed, and any other is released.
 fn handle_report(state: &State, node: NodeId, report: &DirectoryReport) -> Option<Event> {
     let task = state.task(report.task).filter(|task| task.node == Some(node))?;
     let key = find_directory(state, task, &report.path)?;
@@ -76,6 +81,8 @@ fn find_directory(state: &State, task: &Task, path: &str) -> Option<DirectoryKey
 }
 
 /// Sets the node that has the directories of a slot. With `None`, the next task starts on any node.
+///
+/// The slot must have no task on another node, unless that node is down.
 pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -> Handler<'_> {
     let check = move |user: User| user.check_service(Action::Deploy, service);
     let audit = move |state: &State| AuditEntry::for_service(state, "service.use-directories", service);
@@ -101,7 +108,8 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
                  and run this command again"
             )));
         }
-        // If the node comes back, it must not continue with the older data.
+        // The remaining tasks are on nodes that are down. They are stopped, so that they do not continue with
+        // the older data if their node comes back.
         let mut events: Vec<Event> = elsewhere
             .iter()
             .filter(|task| task.desired <= DesiredState::Running)

@@ -3,6 +3,9 @@
 //! A file has several versions of its content. Each template names the version that it uses, so a version is
 //! only deleted when no template needs it, not even for a rollback. A file that a stack declares can only be
 //! changed by applying that stack.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     rules::{EventsResult, Handler, Rules, join_service_names},
@@ -23,6 +26,7 @@ use std::{
 
 const KINDS: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
 
+/// Stores a secret or config that no stack declares. An existing one gets new content only with `replace`.
 pub(crate) fn store<'a>(
     kind: FileKind,
     name: &'a str,
@@ -50,7 +54,9 @@ pub(crate) fn store<'a>(
                 "there is already a {kind} {name}: choose another name, or replace its content with --replace"
             )));
         }
-        stored_file.map_or(Ok(()), |stored_file| check_undeclared(stored_file))?;
+        if let Some(stored_file) = stored_file {
+            check_undeclared(stored_file)?;
+        }
         let mut events = vec![Event::FileStored {
             kind,
             name: name.into(),
@@ -68,13 +74,13 @@ pub(crate) fn store<'a>(
 /// Rejects a change of a secret or config that a stack declares.
 fn check_undeclared(file: &StoredFile) -> Result<(), Rejection> {
     let StoredFile { kind, name, .. } = file;
-    file.stack.as_ref().map_or(Ok(()), |stack| {
-        Err(Rejection::Conflict(format!(
-            "{kind} {name} is declared by stack {stack}: change it there, and apply the stack"
-        )))
-    })
+    let Some(stack) = &file.stack else { return Ok(()) };
+    Err(Rejection::Conflict(format!(
+        "{kind} {name} is declared by stack {stack}: change it there, and apply the stack"
+    )))
 }
 
+/// Replaces the labels of a secret or config that no stack declares.
 pub(crate) fn label<'a>(kind: FileKind, name: &'a str, labels: &'a BTreeMap<String, String>) -> Handler<'a> {
     let check = move |user: User| user.check_file(kind, name, labels);
     let audit = move |state: &State| {
@@ -102,6 +108,7 @@ fn derive_undeclared_file(state: &State, file: &StoredFile, labels: &BTreeMap<St
     }
 }
 
+/// Removes a secret or config, unless a service, a backup or a CSI volume uses it.
 pub(crate) fn remove(kind: FileKind, name: &str) -> Handler<'_> {
     let check = move |user: User| Subject::File(kind, name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
@@ -140,7 +147,8 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
                 Some(_) => match state.file(kind, name) {
                     Some(stored_file) => stored_file.current.to_string(),
                     None => {
-                        // `wharf config` is another command: it prints the Compose model.
+                        // Configs are created with `wharf config-object`, because `wharf config` prints the
+                        // Compose model.
                         let noun = if kind == FileKind::Secret { "secret" } else { "config-object" };
                         return Err(Rejection::Precondition(format!(
                             "external {kind} {name} does not exist; to create it: wharf {noun} create {name} FILE"
@@ -180,7 +188,8 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
                 )));
             }
             let is_stored = state.file_version(kind, name, &file.version).is_some();
-            // The leader omitted the content, because the cluster had it. The content has been deleted since.
+            // The leader omits content that the cluster already has. If that content has been deleted since,
+            // the command cannot store it.
             if !is_stored && file.data.is_none() {
                 return Err(Rejection::Conflict(format!(
                     "{kind} {name} has changed in the meantime: apply the stack again"
@@ -216,13 +225,14 @@ fn derive_undeclared_files(state: &State, spec: &StackSpec, stack: &Arc<str>) ->
             && spec.files(file.kind).get(&*file.name).is_none_or(|file| file.external)
     });
     for file in undeclared {
-        // A file that the stack now declares as external stays, and belongs to no stack any more. Below
-        // feature level 4, some controllers may have a version that treats all of these files as undeclared.
+        // A file that the stack now declares as external stays, and belongs to no stack any more. It gets a
+        // label that lets the stack's users keep their access. Older controllers treat it like any other file
+        // that is no longer declared, so this applies only from feature level 4 on.
         if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::FOURTH {
             events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, stack)));
             continue;
         }
-        // A rollback to an older template may need the file.
+        // The file stays while a template needs it, for example for a rollback, or a CSI volume does.
         if !find_needed_versions(state, file.kind, &file.name, Some(spec)).is_empty()
             || is_needed_by_driver(state, file)
         {
@@ -281,10 +291,12 @@ fn find_needed_versions<'a>(
         .services()
         .flat_map(|service| service.templates.values())
         .flat_map(|template| &template.spec.container.files);
-    let declared = spec.into_iter().flat_map(|spec| spec.services.values());
-    // A source returns to these services if its commit fails.
-    let declared = declared.chain(state.list_fallbacks().flat_map(|spec| spec.services.values()));
-    let declared = declared.flat_map(|service: &ServiceSpec| &service.template.container.files);
+    let applied_services = spec.into_iter().flat_map(|spec| spec.services.values());
+    // A stack that is deployed from Git returns to its fallback spec if the new commit fails.
+    let fallback_services = state.list_fallbacks().flat_map(|spec| spec.services.values());
+    let declared = applied_services
+        .chain(fallback_services)
+        .flat_map(|service: &ServiceSpec| &service.template.container.files);
     existing
         .chain(declared)
         .filter(|file| file.kind == kind && file.source == name)

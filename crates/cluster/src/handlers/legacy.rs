@@ -11,9 +11,11 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_routes::labels::is_traefik_label;
 
-/// Returns the events that make the routes of existing containers need permits, when the level rises to 6.
-/// Until then, a container has got route labels from its image, too, and the image's author must not choose a
-/// host name.
+/// Returns the events that make the routes of existing standalone containers need permits, when the level
+/// rises to 6.
+///
+/// Below that level, a container also got route labels from its image, and the author of an image must not
+/// choose a host name. `limit_routes` marks a spec as needing permits if it has route labels.
 pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterator<Item = Event> {
     let reaches_sixth = state.level() < Level::SIXTH && to >= Level::SIXTH;
     let containers =
@@ -21,6 +23,7 @@ pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterat
     containers.filter(|container| !has_limited_routes(&container.spec)).filter_map(|container| {
         let mut spec = (*container.spec).clone();
         limit_routes(&mut spec);
+        // Without route labels, nothing was marked. The mark is not in the template, so no rollout starts.
         has_limited_routes(&spec).then(|| Event::ServiceUpdated {
             id: container.id,
             spec: Arc::new(spec),
@@ -30,11 +33,11 @@ pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterat
     })
 }
 
-/// Returns the event with the settings of a cluster whose level rises, if they change.
+/// Returns the event with the proxies' settings for a cluster whose level rises, if they change.
 ///
-/// Proxies serve the labels of services from level 5 on, and the labels of standalone containers from level 6
-/// on. Traefik's labels that exist before are meant for Traefik, which may protect the services in ways that
-/// the labels do not show.
+/// Wharf's proxies read Traefik's labels: those of services from level 5 on, and those of single containers
+/// from level 6 on. Labels that exist before are meant for a real Traefik, which may protect the services in
+/// ways that the labels do not show. So the proxies are told to ignore Traefik's labels in such a cluster.
 pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
     let has_labels = |service: &&Arc<Service>| {
         let mut labels = service.spec.labels.keys().chain(service.spec.template.container.labels.keys());
@@ -43,14 +46,18 @@ pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
     let mut settings = state.proxy_settings().clone();
     if state.level() < Level::FIFTH && to >= Level::FIFTH {
         settings.ignores_traefik_labels = state.services().any(|service| has_labels(&service));
-        // No visitor depends on a route of this cluster yet.
+        // The cluster has served no routes yet, so the default of level 6 can be used without breaking any.
         settings.prefers_https = to >= Level::SIXTH;
     } else if state.level() == Level::FIFTH {
         let (containers, services): (Vec<_>, Vec<_>) =
             state.services().filter(has_labels).partition(|service| service.is_run());
         let is_of_cluster =
             |service: &&Arc<Service>| service.spec.run.is_some_and(|run| !run.created_by_node_user);
-        settings.ignores_traefik_labels |= services.is_empty() && containers.iter().any(is_of_cluster);
+        // If services have the labels, the proxies may be serving them already, so the setting stays.
+        // Containers that were created at a node's socket never get routes, so they do not count.
+        if services.is_empty() && containers.iter().any(is_of_cluster) {
+            settings.ignores_traefik_labels = true;
+        }
     }
     (settings != *state.proxy_settings())
         .then(|| Event::ProxyRecordStored { record: ProxyRecord::Settings(Arc::new(settings)) })

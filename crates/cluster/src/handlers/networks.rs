@@ -1,5 +1,8 @@
 //! Commands about networks. `network_allocator` and `ports` assign addresses and port numbers, and
 //! `connections` connects tasks to networks.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 pub(super) mod connections;
 pub(super) mod network_allocator;
@@ -17,8 +20,11 @@ use crate::{
 };
 use network_allocator::NetworkAllocator;
 
+/// Creates a network that no stack declares. For the network `ingress`, changes its settings instead.
 pub(crate) fn create<'a>(name: &'a str, spec: &'a NetworkSpec) -> Handler<'a> {
     let check = move |user: User| {
+        // With `external`, `check_network` would only check the use of a network, but this command creates
+        // one.
         let spec = NetworkSpec { external: false, ..spec.clone() };
         check_network(user.state, user.rights, find_owner(name, None, &spec.labels), name, &spec)
     };
@@ -59,6 +65,7 @@ fn set_ingress(state: &State, spec: &NetworkSpec) -> EventsResult {
     Ok(allocator.events)
 }
 
+/// Removes a network, unless a service or a running container uses it.
 pub(crate) fn remove(name: &str) -> Handler<'_> {
     let check = move |user: User| Subject::Network(name).check_change(user.state, user.rights);
     let audit =
@@ -66,8 +73,8 @@ pub(crate) fn remove(name: &str) -> Handler<'_> {
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         check_name(name)?;
         let network = state.network(name).ok_or_else(|| Rejection::missing("network", name))?;
-        // As in Docker, a container whose program does not run does not keep the network. It cannot start any
-        // more until a user disconnects it.
+        // As in Docker, a stopped container does not prevent the removal. It then cannot start until a user
+        // disconnects it from the network.
         let mut users = state.services_using_network(name);
         users.retain(|user| {
             !state.service_named(user).is_some_and(|service| state.is_stopped_container(service))
@@ -129,7 +136,8 @@ pub(super) fn derive_service_removal(state: &State, service: ServiceId) -> Vec<E
     events
 }
 
-/// Returns the events for the networks of a service that returns to the earlier `spec`.
+/// Returns the events for the networks of a service that returns to the earlier `spec`. Fails if another
+/// service has taken one of that spec's published ports in the meantime.
 pub(super) fn derive_rollback(state: &State, service: &Service, spec: &ServiceSpec) -> EventsResult {
     let wanted = [(&service.name, &spec.template.container)];
     let keeps_ports = |other: &Service| other.id != service.id;

@@ -1,4 +1,7 @@
 //! Commands that register, describe, label and remove nodes.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     rules::{Handler, Rules},
@@ -21,6 +24,7 @@ pub(super) fn find_node(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejecti
     state.node(id).ok_or_else(|| Rejection::missing("node", id))
 }
 
+/// Adds a node that joins, with a new id and a unique name.
 pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
     Rules::for_controllers(description.level()).with_effects(move |state| {
         // The second node with the same host name gets `NAME-2`.
@@ -41,6 +45,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
                 since: state.now(),
                 message: "joined; no session yet".to_owned(),
             },
+            // A node must not claim the WireGuard key of another node.
             description: Arc::new(state.reject_foreign_keys(NodeId(state.next_id()), description)),
             joined: state.now(),
             volumes: NodeVolumes::default(),
@@ -79,10 +84,11 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
             networks.map(|network| Event::NodeSubnetReleased { name: network.name.clone(), node: id }),
         );
         events.push(Event::NodeRemoved { node: id });
-        // Controllers of all versions must create the same events, so this begins when all of them support
-        // it.
+        // Older controllers lack this step. All replicas must derive the same events, so it applies only from
+        // feature level 4 on.
         if state.level() >= Level::FOURTH {
-            // No node is left that could report the deletion of these volumes.
+            // A volume that is being removed waits until its nodes have deleted the data. If only this node
+            // is left, that report would never come, so the volume is removed now.
             let is_only_here = |volume: &&Arc<Volume>| {
                 // `volume.nodes` also contains nodes that have left the cluster.
                 let remaining = volume.nodes.keys().filter(|node| state.node(**node).is_some());
@@ -129,6 +135,8 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
             return Ok(events);
         }
         for volume in state.volumes().filter(|volume| volume.nodes.contains_key(&old)) {
+            // If the new node reports no data of the volume, its backups are paused, so that backups of an
+            // empty volume do not make the good ones expire.
             if !successor.volumes.holds(&volume.name) {
                 events.extend(backups::pause(state, volume));
             }
@@ -195,6 +203,8 @@ pub(crate) fn set_labels<'a>(
     })
 }
 
+/// Stores the description that a node's agent has sent. If it claims the WireGuard key of another node, the
+/// node keeps its previous keys.
 pub(crate) fn describe(id: NodeId, description: &NodeDescription) -> Handler<'_> {
     Rules::for_controllers(description.level()).with_effects(move |state| {
         let description = state.reject_foreign_keys(id, description);
@@ -205,6 +215,8 @@ pub(crate) fn describe(id: NodeId, description: &NodeDescription) -> Handler<'_>
     })
 }
 
+/// Sets the connection states of nodes, each with a message. The leader proposes this by itself; an admin
+/// proposes it to declare nodes down, which explains the audit entry.
 pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
     let audit = move |state: &State| {
         AuditEntry::merge(
@@ -214,7 +226,7 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
     };
     Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
         // A ready node can have a message, for example about a full disk, which may change without its state.
-        // All controllers must create the same events, so this begins when all of them support it.
+        // Older controllers ignore such a change, so it is recorded only from feature level 4 on.
         let has_new_message = |node: &Node, to: NodeState, message: &str| {
             state.level() >= Level::FOURTH && to == NodeState::Ready && node.status.message != message
         };

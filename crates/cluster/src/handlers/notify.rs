@@ -3,6 +3,9 @@
 //! A *target* is a channel to which the leader sends messages about problems and deployments. Its queue of
 //! waiting messages, and what it has already been told, are replicated, so that a new leader continues the
 //! delivery. A *silence* suppresses the messages about some problems until a time.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{EventsResult, Handler, Rules};
 use crate::{
@@ -19,12 +22,15 @@ use crate::{
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// Largest number of targets of all admins, of one user, and of all users.
+/// Largest number of targets of all admins together.
 const MAX_ADMIN_TARGETS: usize = 50;
+/// Largest number of targets of one user.
 const MAX_OWN_TARGETS: usize = 10;
+/// Largest number of targets of all users together.
 const MAX_USER_TARGETS: usize = 200;
-/// Largest number of silences of one stack or of the cluster itself, and of all stacks.
+/// Largest number of silences of one stack, or of the cluster itself.
 const MAX_OWN_SILENCES: usize = 50;
+/// Number of silences in total from which stacks get no more.
 const MAX_STACK_SILENCES: usize = 1000;
 
 pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
@@ -34,13 +40,9 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
         NotifyChange::Update { name, revision, update } => Rules::for_controllers(Level::SIXTH)
             .with_effects(move |state| record_update(state, name, *revision, update)),
         NotifyChange::Attempt { name, result } => {
-            Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
-                record_attempt(
-                    state,
-                    name,
-                    result.as_ref().ok().copied(),
-                    result.as_ref().err().map(String::as_str),
-                )
+            Rules::for_controllers(Level::SIXTH).with_effects(move |state| match result {
+                Ok(number) => record_attempt(state, name, Some(*number), None),
+                Err(failure) => record_attempt(state, name, None, Some(failure.as_str())),
             })
         }
         NotifyChange::PartialDelivery { name, number, reason } => Rules::for_controllers(Level::SEVENTH)
@@ -49,11 +51,13 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
     }
 }
 
-/// Checks a non-admin caller. Without an owner, a target would have the rights of an admin.
+/// Checks a non-admin caller of a command about a target. `owner` is the account that owns the target. A
+/// target without an owner has the rights of an admin, so only admins may change it.
 fn check_owner(user: User, owner: Option<&str>) -> Result<(), Refusal> {
     user.rights.check_anywhere(if owner.is_some() { Action::Deploy } else { Action::Manage })
 }
 
+/// Adds a target, or replaces its settings. A user must be allowed to read the stacks about which it reports.
 fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
     let check = move |user: User| {
         check_owner(user, spec.owner.as_deref())?;
@@ -69,6 +73,7 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
             redact_target(spec);
         }
     };
+    // Controllers below feature level 7 do not know the field `added_by`.
     let level = if spec.added_by.is_empty() { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_users(level, check, audit).with_secrets(redact).with_effects(move |state| {
         let name = &spec.name;
@@ -87,7 +92,8 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
             }
             Some(_) => {}
         }
-        // A replaced target keeps its queue, unless it becomes a heartbeat, which sends no messages.
+        // A replaced target keeps its queue, unless it becomes a heartbeat: a target that is only called at
+        // an interval, and gets no messages.
         let mut target = match stored {
             Some(stored) if !spec.is_heartbeat() => NotifyTarget::clone(stored),
             _ => NotifyTarget::default(),
@@ -95,7 +101,8 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
         if !spec.reports_deployments {
             target.deployed = OrdMap::new();
         } else if !target.spec.reports_deployments || target.spec.stacks != spec.stacks {
-            // Earlier deployments are not reported.
+            // `deployed` has the time up to which the deployments of each stack count as reported. It starts
+            // at the present, so that earlier deployments cause no messages.
             target.deployed = state
                 .stacks()
                 .map(|stack| (ChangeSubject::Stack(stack.name.clone()), stack.updated))
@@ -134,7 +141,8 @@ fn remove<'a>(name: &'a str, owner: Option<&'a str>) -> Handler<'a> {
 }
 
 /// Records what the leader has newly reported to a target, and queues the message about it. A full queue
-/// drops its oldest message.
+/// drops its oldest message. `revision` is that of the target when the leader decided; the command is
+/// rejected if it has changed since.
 fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate) -> EventsResult {
     let mut target = copy_target(state, name)?;
     if target.revision != revision {
@@ -153,6 +161,7 @@ fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate
     Ok(record(target))
 }
 
+/// Applies changes to a map. `None` removes an entry.
 fn change_entries<K: Ord + Clone, T: Clone>(entries: &mut OrdMap<K, T>, changes: &[(K, Option<T>)]) {
     for (key, value) in changes {
         match value {
@@ -168,6 +177,7 @@ fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<
     let mut target = copy_target(state, name)?;
     if let Some(oldest) = target.waiting.front().filter(|oldest| Some(oldest.number) == done).cloned() {
         target.waiting.pop_front();
+        // `dropped` counts the messages that were dropped since the target last accepted one.
         target.dropped = 0;
         if state.level() >= Level::SEVENTH {
             let sent = SentMessage {
@@ -198,7 +208,8 @@ fn copy_target(state: &State, name: &str) -> Result<NotifyTarget, Rejection> {
         .ok_or_else(|| Rejection::missing("target", name))
 }
 
-/// Returns an unused number. The first id is 0, which stands for no message.
+/// Returns an unused number for a target's revision, which also numbers its next message. It is never 0,
+/// which stands for no message.
 fn choose_revision(state: &State) -> u64 {
     state.next_id().max(1)
 }

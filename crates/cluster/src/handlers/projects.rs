@@ -3,6 +3,9 @@
 //! The project is the directory of the Compose file. Containers can mount its files, so a client uploads them
 //! before it applies the stack. They are stored as *contents*: chunks and listings, which refer to each other
 //! by id.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -29,6 +32,7 @@ pub(crate) fn store<'a>(
     stack: &'a str,
     contents: &'a BTreeMap<Arc<str>, Arc<ProjectContent>>,
 ) -> Handler<'a> {
+    // Returns the contents that the stack does not have yet.
     let list_new = move |state: &State| -> Vec<(Arc<str>, Arc<ProjectContent>)> {
         let new = contents.iter().filter(|(id, _)| state.project_content(stack, id).is_none());
         new.map(|(id, content)| (id.clone(), content.clone())).collect()
@@ -45,6 +49,7 @@ pub(crate) fn store<'a>(
     };
     Rules::for_users(Level::SIXTH, check, audit).with_secrets(redact).with_effects(move |state| {
         let new = list_new(state);
+        // Everything to which a new listing refers must be in this command, or be stored already.
         let is_known = |id: &Arc<str>| contents.contains_key(id) || state.project_content(stack, id).is_some();
         if !new.iter().flat_map(|(_, content)| &content.parts).all(is_known) {
             return Err(reject_missing_files(stack));
@@ -60,6 +65,7 @@ pub(crate) fn store<'a>(
     })
 }
 
+/// Returns the size in bytes of the stored contents of the stacks that `is_counted` selects by name.
 fn measure_stacks(state: &State, is_counted: impl Fn(&str) -> bool) -> u64 {
     state.projects().iter().filter(|(stack, _)| is_counted(stack)).map(|(_, record)| record.bytes).sum()
 }
@@ -99,6 +105,9 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> Result<Option<Even
     if !spec.project.is_empty() && state.project_content(stack, &spec.project).is_none() {
         return Err(reject_missing_files(stack));
     }
-    let event = || Event::ProjectApplied { stack: stack.into(), version: spec.project.clone() };
-    Ok(state.projects().contains_key(stack).then(event))
+    // A stack that has never stored contents needs no event.
+    if !state.projects().contains_key(stack) {
+        return Ok(None);
+    }
+    Ok(Some(Event::ProjectApplied { stack: stack.into(), version: spec.project.clone() }))
 }

@@ -1,4 +1,7 @@
-//! Commands about the settings, certificates and keys of the proxies.
+//! Commands about the settings, certificates and keys of the proxies, which serve the cluster's HTTP routes.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     console_sessions,
@@ -16,6 +19,7 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// Stores one record of the proxies: their settings, a certificate, a key, or the addresses of a host name.
 pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
     let level = find_level(record);
     let audit = move |_: &State| match record {
@@ -27,6 +31,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
         ProxyRecord::Key(key) => AuditEntry::new("certificate.create-key", &*key.name),
         ProxyRecord::Addresses { host, .. } => AuditEntry::new("proxy.record", &**host),
     };
+    // Even an admin must not move the proxies to a port that a user's service publishes.
     let guard = move |user: User| match record {
         ProxyRecord::Settings(settings) => check_proxy_ports(user.state, settings),
         _ => Ok(()),
@@ -39,8 +44,8 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
     let rules = Rules::for_admins(level, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
         let mut events = vec![Event::ProxyRecordStored { record: record.clone() }];
-        // When the console gets another host name, browsers would send their cookies to the next owner of the
-        // old name.
+        // When the web console gets another host name, browsers would send their cookies to the next owner of
+        // the old name. So all sessions end.
         if matches!(record, ProxyRecord::Settings(new) if new.console_host != state.proxy_settings().console_host) {
             events.extend(console_sessions::end_all(state));
         }
@@ -50,7 +55,8 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
                 let failed = state.site_certificates().filter(|certificate| certificate.failures > 0);
                 events.extend(failed.map(|failed| {
                     let certificate = SiteCertificate {
-                        due: Timestamp(0),
+                        // A time in the past makes the next attempt due at once.
+due: Timestamp(0),
                         failures: 0,
                         postponements: 0,
                         problem: String::new(),
@@ -109,7 +115,8 @@ pub(crate) fn remove_certificate(issuer: Issuer, name: &str) -> Handler<'_> {
     })
 }
 
-/// Gives nodes their subnets of a network, as far as there are free ones.
+/// Gives nodes their subnets of a network, as far as there are free ones, so that their proxies reach its
+/// tasks.
 pub(crate) fn extend_network<'a>(name: &'a str, nodes: &'a [NodeId]) -> Handler<'a> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let mut subnets = NodeSubnets::new(state, state.networks_by_name());

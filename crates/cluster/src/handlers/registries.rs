@@ -1,4 +1,7 @@
 //! Commands that change the settings and credentials of registries.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::rules::{EventsResult, Handler, Rules};
 use crate::{
@@ -32,15 +35,19 @@ pub(crate) fn set<'a>(
             registry.mirrors.clone_from(mirrors);
         }
         registry.plain_http = plain_http.unwrap_or(registry.plain_http);
-        // Docker Hub is the default if no other registry is.
+        // Docker Hub is the default whenever no other registry is, so it never stores this flag.
         registry.default = default.unwrap_or(registry.default) && host != DOCKER_HUB;
         registry.cache = cache.unwrap_or(registry.cache);
         // Only one registry is the default, and only one is the cache.
         let mut events = Vec::new();
         for other in state.registries().filter(|other| *other.host != *host) {
             let mut changed = Registry::clone(other);
-            changed.default &= default != Some(true);
-            changed.cache &= cache != Some(true);
+            if default == Some(true) {
+                changed.default = false;
+            }
+            if cache == Some(true) {
+                changed.cache = false;
+            }
             if changed != **other {
                 events.extend(record(state, changed)?);
             }
@@ -50,6 +57,8 @@ pub(crate) fn set<'a>(
     })
 }
 
+/// Sets which replica of a registry is the primary, and which are standbys. `expected` is the version that
+/// the present roles must have, or `None` if there must be none.
 pub(crate) fn set_roles<'a>(host: &'a str, expected: Option<u64>, roles: &'a RegistryRoles) -> Handler<'a> {
     let audit = move |_: &State| AuditEntry::new("registry.set", host);
     Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| {
@@ -87,6 +96,7 @@ pub(crate) fn log_out(host: &str) -> Handler<'_> {
     })
 }
 
+/// Deletes all settings of a registry, unless it is the cluster's own and has replicas.
 pub(crate) fn remove(host: &str) -> Handler<'_> {
     let audit = move |_: &State| AuditEntry::new("registry.remove", host);
     Rules::for_admins(Level::THIRD, audit).with_effects(move |state| match state.registry(host) {
@@ -109,10 +119,10 @@ fn get_settings(state: &State, host: &str) -> Registry {
 fn record(state: &State, registry: Registry) -> EventsResult {
     let known = state.registry(&registry.host);
     if !registry.has_settings() {
-        return Ok(known
-            .map(|known| Event::RegistryRemoved { host: known.host.clone() })
-            .into_iter()
-            .collect());
+        return Ok(match known {
+            Some(known) => vec![Event::RegistryRemoved { host: known.host.clone() }],
+            None => Vec::new(),
+        });
     }
     if known.is_some_and(|known| **known == registry) {
         return Ok(Vec::new());

@@ -6,6 +6,9 @@
 //!
 //! Runs, the services that `wharf run` and `docker run` create for a single task, cannot be changed. The
 //! submodules have the other commands about services, such as `stacks` for applying a whole Compose file.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 pub(super) mod canaries;
 pub(super) mod changes;
@@ -88,7 +91,8 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
         return Ok(None);
     }
     wanted.author = author;
-    // Executions with parameters must not be dropped silently, nor be taken for the executions of a schedule.
+    // An execution is one start of a job. A job cannot gain or lose parameters while it has unfinished
+    // executions: these would be dropped silently, or be mistaken for the executions of a schedule.
     if wanted.parameters.is_empty() != service.spec.parameters.is_empty()
         && service.executions.iter().any(|execution| !execution.has_ended())
     {
@@ -97,7 +101,8 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
             service.name
         )));
     }
-    // A service can become a job by getting a schedule or parameters, which stops its tasks.
+    // The mode cannot change, with one exception: a service can become a job that has a schedule or
+    // parameters (`has_runs`), which stops its tasks.
     if wanted.mode.is_global() != service.spec.mode.is_global()
         || (wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs())
     {
@@ -114,6 +119,7 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
     Ok(Some(Event::ServiceUpdated { id: service.id, spec: Arc::new(wanted), template_version, rollout }))
 }
 
+/// Starts the removal of a service. With `volumes`, its anonymous volumes are removed too.
 pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
     let level = if volumes { Level::FOURTH } else { Level::FIRST };
     let check = move |user: User| user.check_service(Action::Deploy, name);
@@ -127,6 +133,7 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
         } else {
             update_stack_versions(state, [name.stack.clone()])
         };
+        // Jobs that the service's labels declare are removed with it.
         let jobs = state.services_of(&name.stack).filter(|job| job.is_declared_by(service) && !job.removing);
         events.extend(jobs.map(|job| Event::ServiceRemoving { id: job.id, volumes: false }));
         events.push(Event::ServiceRemoving { id: service.id, volumes });
@@ -134,6 +141,8 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
     })
 }
 
+/// Sets the numbers of replicas of services, or of completions of jobs. A global job with a schedule is
+/// suspended by 0, and resumed by 1.
 pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
     let check =
         move |user: User| replicas.iter().try_for_each(|(name, _)| user.check_service(Action::Scale, name));
@@ -167,6 +176,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
             let suspended = mode == Mode::GlobalJob && *number == 0;
             let schedule = service.spec.schedule.clone().map(|schedule| Schedule { suspended, ..schedule });
             let mut spec = ServiceSpec { mode, schedule, ..(*service.spec).clone() };
+            // For a service with autoscaling, this checks the number and updates the policy.
             scaling::accept_number(name, &mut spec)?;
             if spec != *service.spec {
                 let spec = Arc::new(spec);
@@ -187,7 +197,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
 
 /// Checks that scaling a global job with a schedule suspends or resumes it.
 fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<(), Rejection> {
-    // Controllers below feature level 6 reject the command, so all replicas must.
+    // Older controllers reject the command, and all replicas must agree, so it needs feature level 6.
     let reason = if state.level() < Level::SIXTH {
         "to suspend it, upgrade all controllers first"
     } else if number > 1 {
@@ -198,6 +208,7 @@ fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<()
     Err(Rejection::Invalid(format!("job {name} is global and cannot be scaled: {reason}")))
 }
 
+/// Replaces all tasks of a service. For a job with a schedule, starts an execution instead.
 pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
     let check = move |user: User| user.check_service(Action::Restart, name);
     let audit = move |state: &State| AuditEntry::for_service(state, "service.restart", name);
@@ -219,9 +230,13 @@ pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
     })
 }
 
-/// Adds restarts to `events`: a service restarts if `events` update a service that it depends on, and its
-/// `depends_on` requests a restart in this case.
+/// Adds restarts to `events`: a service restarts if `events` start a rollout of a service that it depends on,
+/// and its `depends_on` has `restart: true`. Restarts propagate through chains of dependencies.
+///
+/// If `events` already update the dependent service without a rollout, that event is replaced by a restart
+/// with the same new spec.
 pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Event>) {
+    // Work list of the services with a rollout whose dependents are still to be examined.
     let mut updated: Vec<ServiceName> = events
         .iter()
         .filter_map(|event| match event {
@@ -237,6 +252,8 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
             positions.entry(*id).or_insert(position);
         }
     }
+    // Candidates are services that `events` update without a rollout, and unchanged services with
+    // dependencies.
     let may_restart = |service: &&Arc<Service>| match positions.get(&service.id) {
         Some(position) => matches!(events[*position], Event::ServiceUpdated { rollout: None, .. }),
         None => !service.spec.depends_on.is_empty(),
@@ -286,6 +303,7 @@ fn derive_restart(service: &Service, spec: &ServiceSpec) -> Event {
     }
 }
 
+/// Rolls a service back to the template version `to`, or by default to the previous version.
 pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
     let check = move |user: User| user.check_rollback(name, to);
     let audit = move |state: &State| AuditEntry::for_service(state, "service.undo", name);
@@ -297,11 +315,12 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
                  older version: wharf rollout history {name}"
             )));
         }
-        // Without a requested version, the service returns to the one before its last rollout, else to the
+        // Without a requested version, the service returns to the one before its last rollout, or else to the
         // next older one.
-        let previous = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
-        let older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
-        let Some(to) = to.or(previous.filter(|from| *from != service.template_version)).or(older) else {
+let before_rollout = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
+let before_rollout = before_rollout.filter(|version| *version != service.template_version);
+let next_older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
+let Some(to) = to.or(before_rollout).or(next_older) else {
             return Err(Rejection::Precondition(format!("service {name} has no older version to return to")));
         };
         if to == service.template_version {
@@ -309,20 +328,23 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
         }
         let mut events = update_stack_versions(state, [name.stack.clone()]);
         events.extend(restore_template(state, service, to, Cause::Request)?);
+        // Services that were changed together with this one can be rolled back with it.
         Ok(extend_rollback(state, service, Cause::Request, events))
     })
 }
 
-/// Returns whether the cluster has undone the last update itself. The version before this rollback is the one
-/// that failed.
+/// Returns whether the cluster has rolled the last update back by itself. The "previous" version is then the
+/// one that failed, so a rollback must not return to it by default.
 fn is_undone(state: &State, service: &Service) -> bool {
-    // Below feature level 5, some controllers may have a version that returns to the failed version.
+    // Older controllers do return to the failed version, and all replicas must agree, so this applies only
+    // from feature level 5 on. Tests activate the planted bug to prove that the simulation detects it.
     state.level() >= Level::FIFTH
         && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback)
         && !planted_bugs::is_active(Bug::FailedVersionRestored)
 }
 
-/// Returns the events that restore an older template, if that is still possible.
+/// Returns the events that restore the template version `to`, if that is still possible. `cause` tells a
+/// user's request from an automatic rollback after a failure.
 fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>) -> EventsResult {
     let template = service.templates.get(&to).ok_or_else(|| {
         let versions: Vec<String> = service.templates.keys().map(u64::to_string).collect();
@@ -334,25 +356,28 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     })?;
     let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
     spec.allowed_sources.clone_from(service.find_allowed_sources(to));
-    // The labels of the template and of the service together declare the routes, and nobody has checked this
-    // pair.
+    // Routes are declared by the labels of the template and of the service together, and nobody has checked
+    // the older template with the present labels. So if a non-admin user (an author) has written either, the
+    // routes are marked as needing permits.
     let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
     if has_routes && (template.author.is_some() || spec.author.is_some()) {
         limit_routes(&mut spec);
     }
-    // Paths of the older template may have become volumes since. An automatic rollback does not mount them,
-    // because a changed template would replace the older tasks that still run.
+    // Relative paths that the older template mounts may have become volumes since, which it then has to
+    // mount. An automatic rollback skips this, because a changed template would replace the older tasks that
+    // still run.
     if matches!(cause, Cause::Request) && state.level() >= Level::SEVENTH {
         mount_current_volumes(state, service, &mut spec.template.container);
     }
     let mut template_version = to;
     if spec.template != *template.spec {
         template_version = choose_template_version(service, &spec.template);
-        // The update has only added the volumes.
+        // With these volumes, the older template equals the current one, so there is nothing to do.
         if template_version == service.template_version {
             return Ok(Vec::new());
         }
-        // A new template gets the author of the spec, and must not gain the rights of an admin.
+        // The new template will get the author of the spec. No author would mean an admin's rights, so the
+        // author of the older template is the fallback.
         spec.author = spec.author.take().or_else(|| template.author.clone());
     }
     let mut events = networks::derive_rollback(state, service, &spec)?;
@@ -365,7 +390,8 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
 pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
-        // The command may be meant for an earlier rollout to the same version.
+        // While a canary runs, only a promotion lets the rollout continue. Any other state than a pause or a
+        // rollback comes from a stale command, meant for an earlier rollout to the same version.
         let skips_canary =
             service.runs_canary() && !matches!(next, RolloutState::Paused | RolloutState::RollingBack);
         match &service.rollout {
@@ -377,7 +403,8 @@ pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &
     })
 }
 
-/// Returns the events that give the rollout of a service another state.
+/// Returns the events that give the rollout of a service another state. For `RollingBack`, they also restore
+/// the previous template; if that is impossible, the rollout is paused instead.
 fn derive_rollout_state(
     state: &State,
     service: &Service,
@@ -387,8 +414,11 @@ fn derive_rollout_state(
 ) -> Vec<Event> {
     let id = service.id;
     let now = state.now();
-    let change = |state, message| {
-        vec![Event::RolloutChanged { id, rollout: Rollout { state, since: now, message, ..rollout.clone() } }]
+    let change = |new_state, message| {
+        vec![Event::RolloutChanged {
+            id,
+            rollout: Rollout { state: new_state, since: now, message, ..rollout.clone() },
+        }]
     };
     if next != RolloutState::RollingBack {
         return change(next, message.clone());
@@ -422,6 +452,8 @@ fn derive_automatic_rollback(
         started: state.now(),
         since: state.now(),
         message,
+        // Older controllers know neither `is_automatic` nor `cause`, so each is only set from its feature
+        // level on.
         is_automatic: state.level() >= Level::FIFTH,
         canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
         cause: if state.level() >= Level::SEVENTH { cause } else { None },

@@ -1,5 +1,8 @@
 //! Commands that connect tasks to networks and disconnect them. The parameters are the fields of each
 //! command, which `command.rs` explains.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
     check_attachable, check_name, derive_network_removal,
@@ -45,6 +48,7 @@ pub(crate) fn connect<'a>(
     let level = if address.is_some() { Level::FOURTH } else { Level::THIRD };
     let check = move |user: User| {
         user.check_task(Action::Deploy, task)?;
+        // For a missing task, the stack of unowned objects is assumed; the command then fails by itself.
         let stack = user
             .find_service(task)
             .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
@@ -52,13 +56,16 @@ pub(crate) fn connect<'a>(
     };
     let audit = move |state: &State| AuditEntry::for_task(state, "task.connect", task).with_detail(network);
     Rules::for_users(level, check, audit).with_effects(move |state| {
-        check_name(network)?;
+        // This rejects the reserved network `ingress`.
+check_name(network)?;
         let connectable = find_connectable_task(state, task)?;
         let ConnectableTask { name, node, service, template, .. } = &connectable;
         let Some(existing) = state.network(network) else {
             let message = format!("there is no network {network}; to create it: wharf network create {network}");
             return Err(Rejection::NotFound(Absence::new(message, "network", network)));
         };
+        // A network that was created at a node's Docker socket accepts only containers that were created
+        // there.
         check_local_network(state, &service.name, network)?;
         if connectable.is_in(network) {
             return Err(Rejection::Conflict(format!("task {name} is already in network {network}")));
@@ -83,11 +90,11 @@ pub(crate) fn connect<'a>(
             )));
         }
         let mut node_subnets = NodeSubnets::new(state, state.networks_by_name());
-        let checked = node_subnets.check_network(network, node, &state.load(node.id));
-        let checked = checked.and_then(|()| {
-            address.map_or(Ok(()), |address| node_subnets.check_fixed_address(network, address, node))
-        });
-        checked.map_err(|reason| {
+        let mut checked = node_subnets.check_network(network, node, &state.load(node.id));
+if checked.is_ok() && let Some(address) = address {
+    checked = node_subnets.check_fixed_address(network, address, node);
+}
+checked.map_err(|reason| {
             Rejection::Precondition(format!("task {name} cannot join network {network} on its node: {reason}"))
         })?;
         let mut allocator = NetworkAllocator::new(state);
@@ -104,6 +111,7 @@ pub(crate) fn connect<'a>(
     })
 }
 
+/// Disconnects a task from a network. Its service leaves the network too, if it no longer needs it.
 pub(crate) fn disconnect(task: TaskId, network: &str) -> Handler<'_> {
     let check = move |user: User| user.check_task(Action::Deploy, task);
     let audit =

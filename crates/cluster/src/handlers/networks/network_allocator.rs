@@ -41,8 +41,8 @@ const BRIDGE_PREFIX: u8 = 20;
 /// Lowest VXLAN network identifier (VNI) of a network. Users may use lower ones for their own tunnels.
 const FIRST_VNI: u32 = 4096;
 
-/// Returns the events for the changes of networks that one command causes. Each event is applied to a copy of
-/// the networks before the next one is derived, so that no address is assigned twice.
+/// Collects the events for the changes of networks that one command causes. Each event is applied to a copy
+/// of the networks before the next one is derived, so that no address is assigned twice.
 pub(crate) struct NetworkAllocator<'a> {
     state: &'a State,
     /// Networks after `events`.
@@ -74,12 +74,13 @@ impl<'a> NetworkAllocator<'a> {
         self.fixed_addresses =
             uses.filter_map(|(name, settings)| Some((name.clone(), settings.address?))).collect();
         let stack: Arc<str> = spec.name.as_str().into();
-        let is_own = |network: &Network| network.stack.as_ref() == Some(&stack);
+        let is_of_stack = |network: &Network| network.stack.as_ref() == Some(&stack);
         let undeclared = self.state.networks().filter(|network| {
-            is_own(network) && spec.networks.get(&*network.name).is_none_or(|wanted| wanted.external)
+            is_of_stack(network) && spec.networks.get(&*network.name).is_none_or(|wanted| wanted.external)
         });
         for network in undeclared {
-            // Controllers below feature level 4 also remove a network that has become external.
+            // A network that is still listed has become external, and stays. Older controllers remove it too,
+            // and all replicas must agree, so it stays only from feature level 4 on.
             if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::FOURTH {
                 self.release_from_stack(network, &stack);
             } else {
@@ -99,7 +100,7 @@ impl<'a> NetworkAllocator<'a> {
                 }
                 Some(_) if wanted.external => {}
                 None => self.create_network(name, Some(stack.clone()), wanted)?,
-                Some(existing) if !is_own(&existing) => {
+                Some(existing) if !is_of_stack(&existing) => {
                     let owner = match &existing.stack {
                         Some(other) => format!("stack {other} declares"),
                         None => "no stack declares".to_owned(),
@@ -117,7 +118,8 @@ impl<'a> NetworkAllocator<'a> {
         Ok(())
     }
 
-    /// Keeps a network, but makes it belong to no stack.
+    /// Keeps a network, but makes it belong to no stack. A label lets the users of the stack keep their
+    /// access.
     fn release_from_stack(&mut self, network: &Network, stack: &Arc<str>) {
         let Network { name, spec, vni, subnet, .. } = network;
         let spec = NetworkSpec { labels: self.state.label_released(&spec.labels, stack), ..spec.clone() };
@@ -161,7 +163,9 @@ impl<'a> NetworkAllocator<'a> {
                 join_service_names(&users)
             )));
         }
-        derive_network_removal(existing).for_each(|event| self.add_event(event));
+        for event in derive_network_removal(existing) {
+            self.add_event(event);
+        }
         self.create_network(name, stack.clone(), wanted)
     }
 
@@ -189,14 +193,18 @@ impl<'a> NetworkAllocator<'a> {
         if name == INGRESS_NETWORK {
             let networks = self.networks.clone();
             let mut node_subnets = NodeSubnets::new(self.state, &networks);
-            let nodes = self.state.nodes();
-            nodes
-                .filter_map(|node| node_subnets.assign_subnet(name, node.id))
-                .for_each(|event| self.add_event(event));
+            let state = self.state;
+            for node in state.nodes() {
+                if let Some(event) = node_subnets.assign_subnet(name, node.id) {
+                    self.add_event(event);
+                }
+            }
         }
         Ok(())
     }
 
+    /// Checks that a subnet which a user has chosen is large enough, and overlaps neither another network nor
+    /// the address of a node.
     fn check_subnet(&self, name: &str, subnet: Subnet) -> Result<(), Rejection> {
         if subnet.prefix() > MAX_NETWORK_PREFIX {
             return Err(Rejection::Invalid(format!(
@@ -242,25 +250,27 @@ impl<'a> NetworkAllocator<'a> {
             .values()
             .map(|network| network.subnet)
             .chain(self.state.nodes().flat_map(|node| node.description.routed_subnets.iter().copied()))
-            // A /16 around the address of a node probably contains the machines near it, also those behind
-            // its default route.
+            // The /16 around the address of a node is avoided too, because it probably contains neighbouring
+            // machines, even those that the node reaches by its default route.
             .chain(self.node_addresses().map(|(_, address)| Subnet::new(address, 16)))
             .filter(|taken| taken.overlaps(pool))
             .collect();
-        // Prefixes to try: first the smallest subnet with enough room, then smaller ones.
-        let sizes = match driver {
+        // Prefix lengths to try: first that of the smallest subnet with enough room, then those of smaller
+        // subnets, whose prefixes are longer.
+        let prefixes = match driver {
             NetworkDriver::Bridge => BRIDGE_PREFIX..=BRIDGE_PREFIX,
             NetworkDriver::Overlay | NetworkDriver::Cni => {
-                let largest = if name == INGRESS_NETWORK { MIN_INGRESS_PREFIX } else { MIN_OVERLAY_PREFIX };
-                let nodes = 2 * self.state.node_count();
-                let holds = |prefix: &u8| {
-                    driver.max_nodes(Subnet::new(pool.network_address(), *prefix)) as usize >= nodes
+                let shortest = if name == INGRESS_NETWORK { MIN_INGRESS_PREFIX } else { MIN_OVERLAY_PREFIX };
+                let wanted_nodes = 2 * self.state.node_count();
+                let has_room = |prefix: &u8| {
+                    driver.max_nodes(Subnet::new(pool.network_address(), *prefix)) as usize >= wanted_nodes
                 };
-                (largest..=MAX_OVERLAY_PREFIX).rev().find(holds).unwrap_or(largest)..=MAX_OVERLAY_PREFIX
+                let preferred = (shortest..=MAX_OVERLAY_PREFIX).rev().find(has_room).unwrap_or(shortest);
+                preferred..=MAX_OVERLAY_PREFIX
             }
         };
-        let mut free = sizes.flat_map(|prefix| pool.split(prefix));
-        free.find(|free| !taken.iter().any(|taken| taken.overlaps(*free)))
+        let mut candidates = prefixes.flat_map(|prefix| pool.split(prefix));
+        candidates.find(|candidate| !taken.iter().any(|other| other.overlaps(*candidate)))
     }
 
     /// Assigns addresses to the service of a `wharf run` or `docker run`. Only attachable networks accept it,
@@ -326,6 +336,8 @@ impl<'a> NetworkAllocator<'a> {
         else {
             return Ok(());
         };
+        // From feature level 7 on, a service can get an address outside of the range for services if that is
+        // full.
         let may_overflow = self.state.level() >= Level::SEVENTH && name != INGRESS_NETWORK;
         let mut address = find_free_address(network, &self.fixed_addresses);
         if address.is_none() && may_overflow {
@@ -351,8 +363,8 @@ impl<'a> NetworkAllocator<'a> {
         network: &Network,
         address: Ipv4Addr,
     ) -> Result<(), Rejection> {
-        // The agent of a node reserves the addresses of its own subnet. `NodeSubnets` checks if it is the
-        // container's node.
+        // An address in a node's part is reserved by that node's agent, not in the state.
+        // `NodeSubnets::check_fixed_address` checks that it is the container's node.
         let is_reserved_by_agent = spec.template.container.is_standalone()
             && network.spec.driver == NetworkDriver::Overlay
             && network.nodes.values().any(|part| part.contains(address));
@@ -374,7 +386,8 @@ impl<'a> NetworkAllocator<'a> {
         self.add_event(Event::NetworkJoined { name: name.clone(), service, address });
     }
 
-    /// Checks whether a service can have this address.
+    /// Checks whether a service can have this fixed address. It must be in the network's subnet, and belong
+    /// neither to another service nor to a node's part.
     fn check_address(
         &self,
         id: ServiceId,
@@ -400,9 +413,9 @@ impl<'a> NetworkAllocator<'a> {
             return reject(format!("its subnet is {subnet}"));
         }
         let is_overlay = network.spec.driver == NetworkDriver::Overlay;
-        // A bridge network has the same subnet on each node, so the subnet of node number 0 stands for all.
-        // Callers handle the addresses of tasks in it (see `is_task_address`), so this is an address of the
-        // node itself.
+        // A bridge network has the same part on each node, so the part number 0 stands for all. Callers do
+        // not pass the addresses for tasks in this part (see `is_task_address`), so any address in it is one
+        // that the node uses itself.
         if !is_overlay
             && network.spec.driver.node_subnet(subnet, 0).is_some_and(|part| part.contains(address))
         {
@@ -450,8 +463,9 @@ impl<'a> NetworkAllocator<'a> {
         };
         check_local_network(self.state, service, name)?;
         let Some(address) = settings.address else { return Ok(()) };
-        // Networks of CNI plugins support no fixed addresses. Below feature level 4, overlay networks support
-        // none either, and bridge networks support only fixed addresses of tasks.
+        // From feature level 4 on, overlay and bridge networks support fixed addresses, which
+        // `reserve_address` checks. The rest of this function rejects them for CNI networks, and applies the
+        // rules below level 4: only bridge networks support them, and only in the range for tasks.
         if network.spec.driver != NetworkDriver::Cni && self.state.level() >= Level::FOURTH {
             return Ok(());
         }
@@ -473,13 +487,14 @@ impl<'a> NetworkAllocator<'a> {
     }
 }
 
-/// Fails if users of a node have created a network, and the service is not theirs.
+/// Fails if a network was created at the Docker socket of a node, and the service was not created at the same
+/// socket.
 pub(super) fn check_local_network(
     state: &State,
     service: &ServiceName,
     network: &str,
 ) -> Result<(), Rejection> {
-    // Below feature level 4, some controllers may have a version without this check.
+    // Older controllers lack this check. All replicas must agree, so it applies only from feature level 4 on.
     if may_join(service, network) || state.level() < Level::FOURTH {
         return Ok(());
     }
@@ -522,7 +537,8 @@ fn check_cni_settings(name: &str, spec: &NetworkSpec) -> Result<(), Rejection> {
 /// reused at once. Cached DNS responses may still contain them.
 fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
     let all = network.spec.driver.service_subnet(network.subnet);
-    // The first addresses and the last one could be mistaken for the addresses of the network itself.
+    // The first two addresses and the last one are skipped, because they could be mistaken for the network,
+    // gateway and broadcast addresses.
     let first = all.network_address().to_bits() + 2;
     let last = all.last_address().to_bits() - 1;
     let used = list_used_addresses(network, fixed_addresses);
@@ -532,17 +548,19 @@ fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4
     free.map(Ipv4Addr::from_bits)
 }
 
-/// Returns an address for a service that finds none in the part for services: the lowest one that no node has
-/// for its tasks.
+/// Returns an address for a service if the range for services is full: the lowest unused one that is in no
+/// node's part.
 fn find_spare_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
     let Network { subnet, spec, .. } = network;
-    let below = match spec.driver {
+    // The search begins after this range: the services of an overlay network, or the tasks of a bridge
+    // network.
+    let skipped_range = match spec.driver {
         NetworkDriver::Overlay => spec.driver.service_subnet(*subnet),
         NetworkDriver::Bridge => spec.driver.node_subnet(*subnet, 0)?,
         NetworkDriver::Cni => return None,
     };
     let used = list_used_addresses(network, fixed_addresses);
-    let unused = (below.last_address().to_bits() + 1..subnet.last_address().to_bits())
+    let unused = (skipped_range.last_address().to_bits() + 1..subnet.last_address().to_bits())
         .filter(|address| !used.contains(address));
     let parts: BTreeSet<Subnet> = network.nodes.values().copied().collect();
     unused.map(Ipv4Addr::from_bits).find(|address| !parts.iter().any(|part| part.contains(*address)))

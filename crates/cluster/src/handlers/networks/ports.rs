@@ -19,31 +19,13 @@ pub(crate) fn assign_numbers<'a>(
     state: &State,
     wanted: impl Iterator<Item = (ServiceName, &'a mut ContainerSpec)>,
 ) -> Result<(), Rejection> {
-    let needs_number = |port: &Port| port.mode == PortMode::Ingress && port.published.is_none();
     let mut used_numbers = BTreeSet::new();
     let mut unassigned = Vec::new();
     // First, each service gets its old numbers again.
     for (name, container) in wanted {
         let dynamic_ports = if container.is_standalone() { DYNAMIC_CONTAINER_PORTS } else { DYNAMIC_PORTS };
         let allowed_range = |port: &Port| port.published_range.unwrap_or(dynamic_ports);
-        let chosen_numbers: BTreeSet<_> = list_port_numbers(container).collect();
-        let existing = state.service_named(&name);
-        let old_ports = existing.map_or(&[][..], |service| &service.spec.template.container.ports);
-        let mut reusable: Vec<(&Port, u16)> = old_ports
-            .iter()
-            .filter(|port| port.mode == PortMode::Ingress)
-            .filter_map(|port| Some((port, port.published?)))
-            .filter(|(port, number)| !chosen_numbers.contains(&(*number, port.protocol)))
-            .collect();
-        for port in container.ports.iter_mut().filter(|port| needs_number(port)) {
-            let is_same_port = |(old, number): &(&Port, u16)| {
-                old.target == port.target
-                    && old.protocol == port.protocol
-                    && allowed_range(port).numbers().contains(number)
-            };
-            let index = reusable.iter().position(is_same_port);
-            port.published = index.map(|index| reusable.remove(index).1);
-        }
+        reuse_old_numbers(state, &name, container, dynamic_ports);
         used_numbers.extend(list_port_numbers(container));
         let without_number = container.ports.iter_mut().filter(|port| needs_number(port));
         unassigned.extend(without_number.map(|port| (allowed_range(port), port)));
@@ -54,7 +36,8 @@ pub(crate) fn assign_numbers<'a>(
     // Ports without an old number get a free one, now that all used numbers are known.
     used_numbers
         .extend(state.services().flat_map(|service| list_port_numbers(&service.spec.template.container)));
-    // Whoever has a port of the proxies gets the requests for all routes, so nobody gets one by chance.
+    // Whoever has a port of the proxies gets the requests for all routes. So these ports are skipped, unless
+    // the user has chosen a range that contains them.
     let options = &state.proxy_settings().options;
     let is_of_proxies = |number: &u16| {
         state.level() >= Level::SIXTH && [options.http_port, options.https_port].contains(number)
@@ -62,10 +45,47 @@ pub(crate) fn assign_numbers<'a>(
     for (range, port) in unassigned {
         let mut numbers =
             range.numbers().filter(|number| port.published_range.is_some() || !is_of_proxies(number));
+        // `insert` returns true for a number that was free, and marks it as used.
         let free_number = numbers.find(|number| used_numbers.insert((*number, port.protocol)));
         port.published = Some(free_number.ok_or_else(|| {
             Rejection::Precondition(format!("no port of {range} is free: choose another range"))
         })?);
     }
     Ok(())
+}
+
+/// Returns whether a port is published on every node, and has no number there yet.
+fn needs_number(port: &Port) -> bool {
+    port.mode == PortMode::Ingress && port.published.is_none()
+}
+
+/// Gives the ports of `container` without a number the numbers that the service `name` has for them now. A
+/// number must be in the port's own range, or else in `dynamic_ports`.
+fn reuse_old_numbers(
+    state: &State,
+    name: &ServiceName,
+    container: &mut ContainerSpec,
+    dynamic_ports: PortRange,
+) {
+    let Some(existing) = state.service_named(name) else { return };
+    // A number that the user has now chosen for a port cannot be reused for another one.
+    let chosen_numbers: BTreeSet<_> = list_port_numbers(container).collect();
+    let old_ports = existing.spec.template.container.ports.iter();
+    let mut reusable: Vec<(&Port, u16)> = old_ports
+        .filter(|port| port.mode == PortMode::Ingress)
+        .filter_map(|port| Some((port, port.published?)))
+        .filter(|(port, number)| !chosen_numbers.contains(&(*number, port.protocol)))
+        .collect();
+    for port in container.ports.iter_mut().filter(|port| needs_number(port)) {
+        let allowed_range = port.published_range.unwrap_or(dynamic_ports);
+        let is_same_port = |(old, number): &(&Port, u16)| {
+            old.target == port.target
+                && old.protocol == port.protocol
+                && allowed_range.numbers().contains(number)
+        };
+        if let Some(index) = reusable.iter().position(is_same_port) {
+            let (_, number) = reusable.remove(index);
+            port.published = Some(number);
+        }
+    }
 }

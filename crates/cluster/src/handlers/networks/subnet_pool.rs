@@ -1,4 +1,7 @@
 //! Command that sets the range from which networks get their subnets.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     event::Event,

@@ -1,5 +1,8 @@
 //! Commands that end the canary phase of an update: a user's promotion, or the leader's verdict (see
 //! [`crate::canary`]). A promotion lets the rollout continue to all slots.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{derive_rollout_state, find_service};
 use crate::{
@@ -29,6 +32,8 @@ pub(crate) fn promote(name: &ServiceName) -> Handler<'_> {
     })
 }
 
+/// Applies the leader's verdict, if the service still has this `version` and its canary still runs. An `Open`
+/// verdict only updates the message. `Stuck` means that the canary has failed, but may not be rolled back.
 pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
@@ -50,6 +55,7 @@ pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message
     })
 }
 
+/// Returns the event that ends the canary phase, so that the rollout updates all slots.
 fn derive_promotion(state: &State, service: &Service, rollout: &Rollout, message: Arc<str>) -> Event {
     let canary_versions = list_other_versions(service, rollout, rollout.to);
     let rollout = Rollout {

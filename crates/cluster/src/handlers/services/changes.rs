@@ -6,6 +6,9 @@
 //!
 //! A restored job must not run again: the data may have a newer schema now, so an earlier migration could
 //! fail or destroy it. `Event::RunSkipped` prevents that run.
+//!
+//! The *baseline* of a service is its state before the change: absent, running a template version, or having
+//! completed one, as a job does. A *one-shot* service runs once for each version, like a migration.
 
 use super::{derive_automatic_rollback, restore_template};
 use crate::{
@@ -25,8 +28,11 @@ pub(super) enum Cause<'a> {
     Failure(&'a str),
 }
 
-/// Returns the events that accept the automatic rollbacks whose versions `spec` declares. Such a service gets
-/// no new rollout, so nothing else would show that it is what its user wants. `events` apply the spec.
+/// Returns the events that mark automatic rollbacks as accepted. `events` are those that apply the stack
+/// `spec`.
+///
+/// A user accepts a rollback by applying a spec with the version to which the service has returned. This
+/// starts no rollout, so without the mark, the service would keep showing a failed update.
 pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Event> {
     let has_new_rollout = |service: &Service| {
         events.iter().any(
@@ -54,15 +60,21 @@ pub(super) fn extend_rollback(
     if state.level() < Level::SEVENTH {
         return events;
     }
-    // Each service sees the ports and networks that the earlier ones have taken.
+    // The events are applied to a copy of the state, so that each service sees the ports and networks that
+    // the earlier ones have taken.
     let mut after = state.clone();
-    events.iter().for_each(|event| apply(&mut after, event));
+    for event in &events {
+        apply(&mut after, event);
+    }
     let plan = plan_joint_rollback(state, failed);
     for (service, to) in plan.restored {
-        let next = restore_companion(&after, service, to, failed, cause);
-        next.iter().for_each(|event| apply(&mut after, event));
-        events.extend(next);
+        let companion_events = restore_companion(&after, service, to, failed, cause);
+        for event in &companion_events {
+            apply(&mut after, event);
+        }
+        events.extend(companion_events);
     }
+    // Services that the change has created are removed, with the jobs that their labels declare.
     let is_removed = |service: &&Arc<Service>| {
         plan.removed.iter().any(|removed| removed.id == service.id || service.is_declared_by(removed))
     };
@@ -72,7 +84,8 @@ pub(super) fn extend_rollback(
     events.into_iter().chain(skips).chain(removals).collect()
 }
 
-/// Returns the events with which a service returns because of `failed`. If it cannot, its update pauses.
+/// Returns the events that roll `service` back to the template version `to`, because `failed` is rolled back.
+/// If that is impossible, its update is paused.
 fn restore_companion(
     state: &State,
     service: &Service,
@@ -97,9 +110,14 @@ fn restore_companion(
     })
 }
 
-/// Users also roll back by applying the previous file. If `events` revert an unfinished change in this way,
-/// returns the events that skip the run of each reverted job.
+/// Returns the events that skip the run of each job that `events` revert.
+///
+/// Users also roll back by applying the previous Compose file. This is recognized when a job returns to its
+/// baseline together with another service of the same change, whose update has not completed. The job then
+/// must not run again, as in any other rollback.
 pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
+    // Services that return to the template version of their baseline. Jobs with a schedule or parameters
+    // (`has_runs`) do not run because of an update, so they are left out.
     let reverted = events.iter().filter_map(|event| {
         let Event::ServiceUpdated { id, spec, template_version, rollout: Some(_) } = event else {
             return None;
@@ -112,6 +130,7 @@ pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> 
     });
     let (jobs, servers): (Vec<_>, Vec<_>) =
         reverted.partition(|service| matches!(service.change.baseline, Baseline::Completed(_)));
+    // `overlaps` means that one command has changed both services.
     let is_unfinished = |job: &Service| {
         servers.iter().any(|server| server.has_open_update() && server.change.overlaps(&job.change))
     };
@@ -135,6 +154,7 @@ pub(crate) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<
 /// Returns the events that skip the run of each job which a rollback has restored. `after` is the state after
 /// the rollback's `events`.
 fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
+    // A job that had completed before the change is skipped if it returns to that version, or is one-shot.
     let has_run_before = |service: &Service| match service.change.baseline {
         Baseline::Completed(version) => {
             !service.spec.has_runs() && (version == service.template_version || is_one_shot(after, service))

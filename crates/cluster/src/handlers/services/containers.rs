@@ -1,4 +1,7 @@
 //! Command that renames a standalone container. Such a container is stored as a service of the stack `run`.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     access::{Action, User, check_rename},
@@ -45,6 +48,7 @@ pub(crate) fn rename(id: ServiceId, name: &str) -> Handler<'_> {
         let mut spec = (*service.spec).clone();
         let networks = spec.template.container.networks.values_mut();
         let aliases = networks.flat_map(|network| &mut network.aliases);
+        // `local_name` removes the suffix `@NODE` of a container that was created at a node's socket.
         replace_alias(aliases, local_name(&old_name.service), local_name(name));
         Ok(vec![Event::ServiceRenamed { id, name: new_name, spec: Arc::new(spec) }])
     })

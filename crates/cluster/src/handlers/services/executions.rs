@@ -1,5 +1,10 @@
-//! Commands about the executions of jobs with a schedule. One command records an execution and creates its
-//! tasks. So each due time starts the job exactly once, even if a leader fails or a command arrives twice.
+//! Commands about the executions of jobs with a schedule. An execution is one start of such a job.
+//!
+//! One command records an execution and creates its tasks. So each due time starts the job exactly once, even
+//! if a leader fails or a command arrives twice.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     command::NewTask,
@@ -16,7 +21,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Starts the execution for a time of the schedule.
+/// Starts the execution for a time of the schedule. The command is ignored if this time is handled already,
+/// or another execution runs.
 pub(crate) fn start_due(id: ServiceId, due: Timestamp) -> Handler<'static> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let service = find_due_job(state, id, due).filter(|service| service.running_execution().is_none());
@@ -40,6 +46,7 @@ pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
     Ok(start(state, service, None))
 }
 
+/// Records that the execution for a time of the schedule does not start, for the reason in `message`.
 pub(crate) fn skip(id: ServiceId, due: Timestamp, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let Some(service) = find_due_job(state, id, due) else { return Vec::new() };
@@ -49,6 +56,7 @@ pub(crate) fn skip(id: ServiceId, due: Timestamp, message: &Arc<str>) -> Handler
     })
 }
 
+/// Records the result of the execution with this number, if it is still running.
 pub(crate) fn end(id: ServiceId, number: u64, result: ExecutionState, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let mut runs = state.service(id).into_iter().flat_map(|service| &service.executions);
@@ -67,6 +75,8 @@ fn find_due_job(state: &State, id: ServiceId, due: Timestamp) -> Option<&Arc<Ser
     })
 }
 
+/// Returns the events that record a new execution and create its tasks. `due` is `None` if a user has started
+/// it.
 fn start(state: &State, service: &Service, due: Option<Timestamp>) -> Vec<Event> {
     let new_task = |slot| NewTask {
         service: service.id,
@@ -82,6 +92,7 @@ fn start(state: &State, service: &Service, due: Option<Timestamp>) -> Vec<Event>
         execution.state = ExecutionState::Failed;
         execution.message = "no node can run it".into();
     } else {
+        // The first task that `derive_creation` has created gets the next free id.
         execution.first_task = Some(TaskId(state.next_id()));
     }
     [Event::ExecutionRecorded { id: service.id, execution }].into_iter().chain(created).collect()
@@ -95,6 +106,7 @@ fn list_slots(state: &State, service: &Service) -> Vec<Slot> {
     find_eligible_slots(state, service).collect()
 }
 
+/// Returns a running execution with the next number, and without tasks.
 pub(super) fn new_execution(state: &State, service: &Service, due: Option<Timestamp>) -> Execution {
     Execution {
         number: service.executions.last().map_or(1, |last| last.number + 1),

@@ -3,6 +3,9 @@
 //! decisions.
 //!
 //! Each command names the version of the service on which it is based, so a user's change in between wins.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
@@ -19,6 +22,7 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// Sets which labels of other update tools, such as Watchtower, make services follow new images.
 pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
     let audit = move |_: &State| {
         let names = [if labels.reads_watchtower { "watchtower" } else { "" }, &labels.filter];
@@ -30,7 +34,8 @@ pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
     })
 }
 
-/// Records the result of a check or a backup, unless the service has changed since it began.
+/// Records the result of a check for new images, or the failure of the backup before an update (`Postponed`).
+/// The command is ignored if the service no longer has this `version`.
 pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Handler<'_> {
     let level = if matches!(news, ImageCheckResult::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
     Rules::for_controllers(level).with_events(move |state| {
@@ -38,7 +43,7 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
         let previous = &*service.image_history;
         let now = state.now();
         // A repeated failure keeps the time of the first one.
-        let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
+        let describe_failure = |earlier: &Option<ImageSetback>, reason: &String| {
             let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
             Some(ImageSetback { since, at: now, reason: reason.clone() })
         };
@@ -54,17 +59,21 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
             ImageCheckResult::Examined(findings) => note_findings(&mut history, findings, now),
             ImageCheckResult::Unanswered(reason) => {
                 history.checked = now;
-                history.unanswered = repeat(&previous.unanswered, reason);
+                history.unanswered = describe_failure(&previous.unanswered, reason);
             }
-            ImageCheckResult::Postponed(reason) => history.postponed = repeat(&previous.postponed, reason),
+            ImageCheckResult::Postponed(reason) => {
+                history.postponed = describe_failure(&previous.postponed, reason)
+            }
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
     })
 }
 
-/// Stores the result of a successful check. An image that was a candidate before keeps its age.
+/// Stores the result of a successful check. The new images become the candidates for an update. An image that
+/// was a candidate before keeps the time at which it was first seen.
 fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Timestamp) {
     let describe = |image: &String| {
+        // A predecessor is an earlier candidate with the same content for the service's platforms.
         let known_as = findings.predecessors.get(image).unwrap_or(image);
         let earlier = history.candidates.iter().find(|earlier| earlier.image == *known_as);
         ImageCandidate { image: image.clone(), seen: earlier.map_or(now, |earlier| earlier.seen) }
@@ -86,6 +95,7 @@ pub(crate) fn update<'a>(
     companions: &'a [(ServiceId, u64)],
     image: &'a str,
 ) -> Handler<'a> {
+    let (follower_id, follower_version) = follower;
     let list_all = move || [follower].into_iter().chain(companions.iter().copied());
     let check = move |user: User| {
         list_all().filter_map(|(id, _)| user.state.service(id)).try_for_each(|service| {
@@ -93,18 +103,18 @@ pub(crate) fn update<'a>(
             user.check_single_spec(&service.name, &replace_image(service, image))
         })
     };
-    let audit = move |state: &State| match state.service(follower.0) {
+    let audit = move |state: &State| match state.service(follower_id) {
         Some(service) => {
             let others = companions.iter().filter_map(|(id, _)| state.service(*id));
             AuditEntry::for_service(state, "service.update-image", &service.name)
                 .with_detail(image)
                 .with_names("also updates", others.map(|other| &*other.name.service))
         }
-        None => AuditEntry::new("service.update-image", follower.0.to_string()),
+        None => AuditEntry::new("service.update-image", follower_id.to_string()),
     };
     let level = if companions.is_empty() { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_users(level, check, audit).with_effects(move |state| {
-        let stack = &find_unchanged(state, follower.0, follower.1)?.name.stack;
+        let stack = &find_unchanged(state, follower_id, follower_version)?.name.stack;
         let mut events = update_stack_versions(state, [stack.clone()]);
         let mut records = Vec::new();
         for (id, version) in list_all() {
@@ -124,11 +134,14 @@ pub(crate) fn update<'a>(
     })
 }
 
-/// Returns the event that records an automatic update. It has to follow `ServiceUpdated`, which is applied as
-/// a user's change, and overwrites the history that this leaves.
+/// Returns the event that records an automatic update in the service's image history.
+///
+/// It has to come after `ServiceUpdated`. That event is applied as if a user had chosen the image, and
+/// changes the history accordingly, so this event overwrites the result.
 fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
     let mut history = (*service.image_history).clone();
     let replaced = &service.spec.template.container.image;
+    // `declared` is the image that a user has chosen last. It is empty until the first automatic update.
     if history.declared.is_empty() {
         history.declared.clone_from(replaced);
     }
@@ -136,6 +149,7 @@ fn record_installation(state: &State, service: &Service, image: &str, template_v
     history.installed = Some(InstalledImage {
         image: image.to_owned(),
         replaced: replaced.clone(),
+        // The version that the service has after `ServiceUpdated`.
         service_version: service.version + 1,
         template_version,
         at: state.now(),
@@ -153,8 +167,9 @@ fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service
 fn replace_image(service: &Service, image: &str) -> ServiceSpec {
     let mut spec = (*service.spec).clone();
     image.clone_into(&mut spec.template.container.image);
-    // After a rollback, a user may have written the template of an admin's spec. The new template must not
-    // count as the admin's.
+    // After a rollback, the spec can be an admin's, and so have no author, while its template is a user's.
+    // The new template gets the spec's author, so that user is carried over. Otherwise it would count as an
+    // admin's.
     let template = service.templates.get(&service.template_version);
     spec.author = spec.author.or_else(|| template?.author.clone());
     spec

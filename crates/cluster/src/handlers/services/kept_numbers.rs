@@ -8,7 +8,7 @@ use crate::{
     state::State,
 };
 
-/// Gives each scaled service of a stack the number of tasks with which it continues.
+/// Applies `keep_number` to each service of a stack that has autoscaling.
 pub fn keep_scaled_numbers(state: &State, spec: &mut StackSpec) {
     for (name, wanted) in spec.services.iter_mut().filter(|(_, wanted)| wanted.scale.is_some()) {
         let current = state.service_named(&ServiceName::new(&spec.name, name));
@@ -16,16 +16,21 @@ pub fn keep_scaled_numbers(state: &State, spec: &mut StackSpec) {
     }
 }
 
-/// Gives the next spec of a scaled service the present number of tasks, as far as its limits allow. The
-/// number in `wanted` only counts for a service that is new or stopped.
+/// Sets the number of replicas in `wanted`, the next spec of a service with autoscaling, to the present
+/// number, as far as the limits of its policy allow. The number in `wanted` only counts for a service that is
+/// new or stopped.
 pub(crate) fn keep_number(current: Option<&ServiceSpec>, wanted: &mut ServiceSpec) {
     let Some(policy) = wanted.scale.as_deref() else { return };
     let replicas = match current {
+        // A user has stopped the service and its scaling.
         _ if policy.suspended => 0,
+        // The service is scaled to zero until it is needed. A new template wakes it, because only a task
+        // shows whether the new version works, and lets a bad one be rolled back.
         Some(current) if current.is_asleep() => {
-            // Only a task shows whether a new version works, and lets a bad one be rolled back.
+            // The restart counter is not part of a Compose file, so the comparison ignores it.
             let template = TaskTemplate { restarted: current.template.restarted, ..wanted.template.clone() };
-            policy.limit(u32::from(template != current.template))
+            let has_new_template = template != current.template;
+            policy.limit(if has_new_template { 1 } else { 0 })
         }
         Some(current) if count_replicas(current) > 0 => policy.limit(count_replicas(current)),
         _ => policy.limit(count_replicas(wanted)),

@@ -1,5 +1,11 @@
-//! Commands about the executions of jobs with parameters. A request adds a waiting execution. One later
-//! command gives it a slot and creates its task, so it starts exactly once.
+//! Commands about the executions of jobs with parameters. An execution, which users know as a "run", is one
+//! start of the job with values for its parameters.
+//!
+//! A request adds a waiting execution to the job's queue. One later command gives it a slot and creates its
+//! task, so it starts exactly once.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{executions::new_execution, find_service};
 use crate::{
@@ -80,7 +86,8 @@ pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
         let mut new_tasks = Vec::new();
         for (run, slot) in state.list_startable_runs(job) {
             let run = Execution { started: state.now(), since: state.now(), ..run.clone() };
-            // The job may have other parameters than at the time of the request.
+            // The job may have other parameters than at the time of the request, so the values are checked
+            // again.
             if let Some(mismatch) = explain_mismatch(job, &run.values) {
                 let execution = Execution { state: ExecutionState::Failed, message: mismatch.into(), ..run };
                 events.push(Event::ExecutionRecorded { id, execution });
@@ -95,7 +102,8 @@ pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
                 hold_until: None,
             });
         }
-        // Free slots have no wanted task, so a task is created for each execution.
+        // Free slots have no wanted task, so `derive_creation` returns one event for each execution, in
+        // order.
         for (run, created) in started.into_iter().zip(tasks::derive_creation(state, &new_tasks)) {
             if let Event::TaskCreated { id: task, .. } = created {
                 let execution = Execution { first_task: Some(task), ..run };

@@ -1,4 +1,8 @@
-//! Creates runs: services with a single task, of `wharf run` or, as standalone containers, of Docker's API.
+//! Creates runs. A *run* is a service with a single task that is never replaced. `wharf run` creates runs,
+//! and so does Docker's API, whose runs are standalone containers. All runs are in the stack `RUN_STACK`.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     access::User,
@@ -49,11 +53,12 @@ pub(crate) fn run<'a>(name: &'a str, spec: &'a Arc<ServiceSpec>, node: Option<No
         }
         let mut locations = Locations::new(state);
         // If the preferred node cannot run the task, the scheduler chooses another node later.
-        let allocate =
-            |id: NodeId| compute_allocation(candidate, state.node(id)?, &state.load(id), &locations).ok();
-        if let Some((node, allocation)) = node.and_then(|id| Some((id, allocate(id)?))) {
-            events.extend(locations.add_placement(candidate, node));
-            events.push(Event::TaskPlaced { id: task, node, allocation });
+        if let Some(id) = node
+            && let Some(preferred) = state.node(id)
+            && let Ok(allocation) = compute_allocation(candidate, preferred, &state.load(id), &locations)
+        {
+            events.extend(locations.add_placement(candidate, id));
+            events.push(Event::TaskPlaced { id: task, node: id, allocation });
         }
         Ok(events)
     })
@@ -71,31 +76,13 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             "there is already a run {name}: choose another name, or delete it with its files (wharf rm service {name})"
         )));
     }
+    check_settings(&name, spec)?;
     let mut spec = spec.clone();
-    let container = &spec.template.container;
-    let is_standalone = container.is_standalone();
-    if container.volume_names().any(has_placeholder)
-        || container.exec_in.is_some()
-        || (!is_standalone && !container.shared_namespaces.is_empty())
-    {
-        return Err(Rejection::Invalid(format!(
-            "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"
-        )));
-    }
-    // The runs of all users share one stack, so such a rule would steer the containers of others.
-    if !spec.template.placement.affinities.is_empty() {
-        return Err(Rejection::Invalid(format!(
-            "{name} is a run, which cannot have affinities: use a service"
-        )));
-    }
-    if container.uses_project_files() || container.directory_mounts().next().is_some() {
-        return Err(Rejection::Invalid(format!(
-            "{name} is a run, which has no project whose files it could mount"
-        )));
-    }
+    let is_standalone = spec.template.container.is_standalone();
     ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
-    // A run replaces no service, so the ports of all existing services count. A standalone container occupies
-    // its ports only while it runs, so conflicts are found when it starts.
+    // `keeps_ports` selects the existing services with whose ports a conflict is possible. A run replaces no
+    // service, so all of them count. For a standalone container, none does: it occupies its ports only while
+    // it runs, so conflicts are found when it starts.
     let keeps_ports = |_: &Service| !is_standalone;
     crate::state::networks::ports::check_conflicts(
         state,
@@ -107,8 +94,9 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
     let task = TaskId(state.next_id() + 1);
     let mut networks = NetworkAllocator::new(state);
     networks.add_run(service, &name, &spec)?;
-    // A removed run with this name may still write to the same data. Standalone containers may share data, as
-    // in Docker.
+    // A removed run with this name may still write to the same data, so the new task is only prepared
+    // (`Ready`) until that one has ended. Standalone containers do not wait: they may share data, as in
+    // Docker.
     let has_live_predecessor = || {
         state
             .removing_services_named(&name)
@@ -130,6 +118,31 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
         },
     ]);
     Ok(NewRun { service, task, spec, events })
+}
+
+/// Rejects the settings that only the services of a stack can have.
+fn check_settings(name: &ServiceName, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let container = &spec.template.container;
+    if container.volume_names().any(has_placeholder)
+        || container.exec_in.is_some()
+        || (!container.is_standalone() && !container.shared_namespaces.is_empty())
+    {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"
+        )));
+    }
+    // The runs of all users share one stack, so an affinity would steer the containers of others.
+    if !spec.template.placement.affinities.is_empty() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which cannot have affinities: use a service"
+        )));
+    }
+    if container.uses_project_files() || container.directory_mounts().next().is_some() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which has no project whose files it could mount"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the events that place a standalone container on `node`. Such a container has its node from the

@@ -1,4 +1,7 @@
 //! Commands of autoscaling. [`crate::scaling`] makes the decisions.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     event::Event,
@@ -29,9 +32,10 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
     })
 }
 
-/// Returns whether another service needs a service that is about to sleep. A run may have begun since the
-/// decision.
+/// Returns whether another service needs a service that is about to sleep, that is, to be scaled to zero. A
+/// job that depends on it may have started since the leader's decision.
 fn has_become_needed(state: &State, service: &Service) -> bool {
+    // `has_users` is a quick test whether any service depends on this one, and `find_needed` the full one.
     state.level() >= Level::SEVENTH
         && has_users(state, service)
         && find_needed(state).contains_key(&service.id)
@@ -47,11 +51,10 @@ pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_re
             service.spec.active_scale().is_some()
                 && (stored.obstacle != obstacle || stored.awake_reason != awake_reason)
         });
-        Vec::from_iter(is_new.then(|| Event::ScalingExplained {
-            id,
-            obstacle,
-            awake_reason: awake_reason.to_owned(),
-        }))
+        if !is_new {
+            return Vec::new();
+        }
+        vec![Event::ScalingExplained { id, obstacle, awake_reason: awake_reason.to_owned() }]
     })
 }
 

@@ -1,5 +1,8 @@
 //! Commands about single services, without the rest of their stacks. Clients of the Docker Engine API create
 //! and change services one by one.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     access::{Action, User, find_operation},
@@ -20,8 +23,9 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Creates a service or changes its spec. `expected_version` is 0 for a new service.
 pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_version: u64) -> Handler<'a> {
     let check = move |user: User| {
-        // Scaling or restarting needs a weaker role than deploying. That role is checked first, because
-        // comparing the specs would confirm guessed values to a user who may not read them.
+        // An update that only scales or restarts (an "operation") needs a weaker role than a deployment. That
+        // role is checked first, because comparing the specs would confirm guessed values to a user who may
+        // not read them.
         let may_operate = user.check_service(Action::Scale, name).is_ok();
         if may_operate && find_operation(user.state, name, spec).is_some_and(|operation| operation == *spec) {
             return Ok(());
@@ -35,15 +39,20 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         check_version(name, existing.map(|service| &**service), expected_version)?;
         projects::check_files(state, &name.stack, &spec.template.container)?;
         let mut spec = spec.clone();
-        spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
+        for file in &mut spec.template.container.files {
+            set_file_version(state, file)?;
+        }
+        // For a service with autoscaling, decide whose number of replicas counts.
         match existing.map(|service| &*service.spec) {
-            // The version shows that the client has read the present number, and wants another number.
+            // The expected version proves that the client has read the present number. So a different number
+            // is the user's choice.
             Some(current) if current.mode != spec.mode => services::scaling::accept_number(name, &mut spec)?,
             current => crate::handlers::keep_number(current, &mut spec),
         }
         ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
         let id = existing.map_or(ServiceId(state.next_id()), |service| service.id);
         let wanted = [(name, &spec.template.container)];
+        // The service's own present ports are replaced, so only those of other services can conflict.
         let keeps_ports = |other: &Service| other.id != id;
         crate::state::networks::ports::check_conflicts(state, wanted.into_iter(), keeps_ports)?;
         let changed = match existing {
@@ -65,6 +74,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
     })
 }
 
+/// Checks that a service has the `expected` version, or does not exist if that is 0.
 fn check_version(name: &ServiceName, existing: Option<&Service>, expected: u64) -> Result<(), Rejection> {
     match existing {
         None if expected > 0 => Err(Rejection::missing("service", name)),
@@ -97,6 +107,7 @@ fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> 
 /// manage the service, and the stack contains nothing else. These clients create and remove only services.
 pub(super) fn removes_stack(state: &State, service: &Service) -> bool {
     let name = &*service.name.stack;
+    // Only services that such a client manages have these settings.
     if service.spec.docker_settings.is_empty() {
         return false;
     }

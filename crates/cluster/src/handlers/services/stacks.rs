@@ -1,5 +1,7 @@
-//! Commands that apply and remove stacks. Each function returns the events that change the state, or rejects
-//! the command.
+//! Commands that apply and remove stacks.
+//!
+//! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
+//! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
     access::{Action, User, check_adopted_volumes, check_existing_ids},
@@ -10,7 +12,7 @@ use crate::{
         files,
         networks::{self, network_allocator::NetworkAllocator, ports},
         projects,
-        rules::{Handler, Rules},
+        rules::{EventsResult, Handler, Rules},
         services,
     },
     ids::ServiceId,
@@ -25,6 +27,7 @@ use std::sync::Arc;
 pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<'_> {
     let check = move |user: User| user.check_stack(spec);
     let audit = move |state: &State| describe_stack(state, spec);
+    // These checks also apply to admins. For other users, `check_stack` has checked the names of volumes.
     let guard = move |User { state, rights }: User| {
         check_existing_ids(state, spec.volumes.iter().map(|(name, volume)| (name.as_str(), volume)))?;
         if rights.is_admin() { check_adopted_volumes(state, spec) } else { Ok(()) }
@@ -32,81 +35,102 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
     let redact = |command: &mut Command| {
         if let Command::ApplyStack { spec, .. } = command {
             for kind in [FileKind::Secret, FileKind::Config] {
-                spec.files_mut(kind).values_mut().for_each(|file| file.data = None);
+                for file in spec.files_mut(kind).values_mut() {
+                    file.data = None;
+                }
             }
             spec.volumes.values_mut().for_each(volumes::redact_volume);
         }
     };
     let rules = Rules::for_users(spec.level(), check, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
-        let current = state.stack(&spec.name);
-        let version = current.map_or(0, |stack| stack.version);
-        if let Some(expected) = expected_version
-            && expected != version
-        {
-            return Err(Rejection::Conflict(format!(
-                "stack {} has changed since the plan was made (version {version}, planned for {expected}): plan again",
-                spec.name
-            )));
-        }
-        // Complete the spec with what the cluster decides: versions of files, numbers of replicas, and ports.
-        let mut spec = files::set_file_versions(state, spec)?;
-        crate::handlers::keep_scaled_numbers(state, &mut spec);
-        let full_name = |short_name: &str| ServiceName::new(&spec.name, short_name);
-        // Choose published ports where the user did not. The created services store them as part of their
-        // spec.
-        ports::assign_numbers(
-            state,
-            spec.services.iter_mut().map(|(short_name, wanted)| (full_name(short_name), &mut wanted.template.container)),
-        )?;
-        let spec = &spec;
-        check_ports(state, spec)?;
-        // Create and change the objects that services use, and then the services.
-        let mut events = files::apply_stack(state, spec)?;
-        events.extend(crate::handlers::volumes::apply_stack(state, spec)?);
-        let mut networks = NetworkAllocator::new(state);
-        networks.apply_stack(spec)?;
-        let mut next_id = state.next_id();
-        for (short_name, wanted) in &spec.services {
-            let name = ServiceName::new(&spec.name, short_name);
-            match state.service_named(&name) {
-                None => {
-                    networks.add_service(ServiceId(next_id), &name, wanted)?;
-                    events.push(Event::ServiceCreated {
-                        id: ServiceId(next_id),
-                        name,
-                        spec: Arc::new(wanted.clone()),
-                    });
-                    next_id += 1;
-                }
-                Some(service) => {
-                    check_new_limits(state, service, wanted)?;
-                    events.extend(services::update(service, wanted)?);
-                    networks.add_service(service.id, &name, wanted)?;
-                }
+    let version = state.stack(&spec.name).map_or(0, |stack| stack.version);
+    if let Some(expected) = expected_version
+        && expected != version
+    {
+        return Err(Rejection::Conflict(format!(
+            "stack {} has changed since the plan was made (version {version}, planned for {expected}): plan again",
+            spec.name
+        )));
+    }
+    derive_apply(state, &complete_spec(state, spec)?)
+})
+}
+
+/// Returns `spec` with what the cluster decides: the versions of secrets and configs, the numbers of replicas
+/// that autoscaling has chosen, and the numbers of published ports that the user has left open.
+fn complete_spec(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection> {
+    let mut spec = files::set_file_versions(state, spec)?;
+    crate::handlers::keep_scaled_numbers(state, &mut spec);
+    let full_name = |short_name: &str| ServiceName::new(&spec.name, short_name);
+    let containers = spec
+        .services
+        .iter_mut()
+        .map(|(short_name, wanted)| (full_name(short_name), &mut wanted.template.container));
+    ports::assign_numbers(state, containers)?;
+    Ok(spec)
+}
+
+/// Returns the events that give a stack the completed `spec`.
+fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
+    check_ports(state, spec)?;
+    // Create and change the objects that services use, and then the services.
+    let mut events = files::apply_stack(state, spec)?;
+    events.extend(crate::handlers::volumes::apply_stack(state, spec)?);
+    events.extend(derive_services_and_networks(state, spec)?);
+
+    // Remove the services that the spec no longer declares.
+    let undeclared = find_declared_services(state, &spec.name)
+        .filter(|service| !spec.services.contains_key(&*service.name.service));
+    events.extend(undeclared.map(derive_service_removal));
+    // A service can request to be restarted when one that it depends on is updated.
+    services::restart_dependents(state, &spec.name, &mut events);
+    // If the spec undoes an unfinished update, its jobs, such as migrations, do not run again.
+    events.extend(services::changes::skip_reverted_jobs(state, &events));
+
+    // `StackUpdated` creates the stack or increases its version, so it comes first, and only with a change.
+    let has_same_volumes = state.stack(&spec.name).is_some_and(|stack| stack.volumes == spec.volumes);
+    if !events.is_empty() || !has_same_volumes {
+        events.insert(
+            0,
+            Event::StackUpdated { stack: spec.name.as_str().into(), volumes: spec.volumes.clone() },
+        );
+    }
+    // The remaining events do not count as a change. They note that the user accepts an automatic rollback,
+    // and store the project's files, in which only a comment may be new.
+    events.extend(services::changes::accept_rollbacks(state, spec, &events));
+    events.extend(projects::apply_stack(state, spec)?);
+    Ok(events)
+}
+
+/// Returns the events that create or update the services of `spec`, followed by those for its networks and
+/// the services' addresses.
+fn derive_services_and_networks(state: &State, spec: &StackSpec) -> EventsResult {
+    let mut events = Vec::new();
+    let mut networks = NetworkAllocator::new(state);
+    networks.apply_stack(spec)?;
+    let mut next_id = state.next_id();
+    for (short_name, wanted) in &spec.services {
+        let name = ServiceName::new(&spec.name, short_name);
+        match state.service_named(&name) {
+            None => {
+                networks.add_service(ServiceId(next_id), &name, wanted)?;
+                events.push(Event::ServiceCreated {
+                    id: ServiceId(next_id),
+                    name,
+                    spec: Arc::new(wanted.clone()),
+                });
+                next_id += 1;
+            }
+            Some(service) => {
+                check_allowed_sources(state, service, wanted)?;
+                events.extend(services::update(service, wanted)?);
+                networks.add_service(service.id, &name, wanted)?;
             }
         }
-        events.append(&mut networks.events);
-
-        // Remove the services that the spec no longer declares.
-        let undeclared = find_declared_services(state, &spec.name)
-            .filter(|service| !spec.services.contains_key(&*service.name.service));
-        events.extend(undeclared.map(derive_service_removal));
-        // A service can request to be restarted when one that it depends on is updated.
-        services::restart_dependents(state, &spec.name, &mut events);
-        events.extend(services::changes::skip_reverted_jobs(state, &events));
-        let has_same_volumes = current.is_some_and(|stack| stack.volumes == spec.volumes);
-        if !events.is_empty() || !has_same_volumes {
-            events.insert(
-                0,
-                Event::StackUpdated { stack: spec.name.as_str().into(), volumes: spec.volumes.clone() },
-            );
-        }
-        events.extend(services::changes::accept_rollbacks(state, spec, &events));
-        // A new comment in a file is no change of the stack, so it does not increase its version.
-        events.extend(projects::apply_stack(state, spec)?);
-        Ok(events)
-    })
+    }
+    events.append(&mut networks.events);
+    Ok(events)
 }
 
 /// Returns the services that the stack's last spec declared. All runs (containers of `wharf run` and Docker's
@@ -140,9 +164,9 @@ fn check_ports(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
     )
 }
 
-/// Rejects a limit for ports that an old agent has published already, because that agent would keep them
-/// open.
-fn check_new_limits(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
+/// Rejects new rules for who may connect to a service's ports (`x-wharf-allow`), if an agent that does not
+/// support them has already published such a port. That agent would keep the port open.
+fn check_allowed_sources(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
     let allowed = &wanted.allowed_sources;
     if allowed.is_empty() || *allowed == service.spec.allowed_sources {
         return Ok(());
@@ -190,6 +214,7 @@ fn describe_stack(state: &State, spec: &StackSpec) -> AuditEntry {
 }
 
 fn list_declared_secrets<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a str> {
+    // Files are sorted by kind, with secrets first.
     let secrets = state.files().take_while(|file| file.kind == FileKind::Secret);
     secrets.filter(move |file| file.stack.as_deref() == Some(stack)).map(|file| &*file.name)
 }
