@@ -37,7 +37,7 @@ fn find_or_create(state: &State, role: HolderRole, id: &str) -> CertificateHolde
 /// Records that a holder has a certificate, and has used it from `address`. `authority` is the hash of the
 /// newest CA that the holder has stored.
 ///
-/// Nodes and controllers, whose certificates cannot be revoked, are only recorded to track a rotation.
+/// Other holders than admins and registries cannot be revoked, so they are only recorded to track a rotation.
 pub(crate) fn record<'a>(
     role: HolderRole,
     id: &'a str,

@@ -56,7 +56,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
                 events.extend(failed.map(|failed| {
                     let certificate = SiteCertificate {
                         // A time in the past makes the next attempt due at once.
-due: Timestamp(0),
+                        due: Timestamp(0),
                         failures: 0,
                         postponements: 0,
                         problem: String::new(),

@@ -317,10 +317,12 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
         }
         // Without a requested version, the service returns to the one before its last rollout, or else to the
         // next older one.
-let before_rollout = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
-let before_rollout = before_rollout.filter(|version| *version != service.template_version);
-let next_older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
-let Some(to) = to.or(before_rollout).or(next_older) else {
+        let before_rollout =
+            service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
+        let before_rollout = before_rollout.filter(|version| *version != service.template_version);
+        let next_older =
+            service.templates.keys().rev().find(|version| **version < service.template_version).copied();
+        let Some(to) = to.or(before_rollout).or(next_older) else {
             return Err(Rejection::Precondition(format!("service {name} has no older version to return to")));
         };
         if to == service.template_version {

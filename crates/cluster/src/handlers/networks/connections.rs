@@ -57,7 +57,7 @@ pub(crate) fn connect<'a>(
     let audit = move |state: &State| AuditEntry::for_task(state, "task.connect", task).with_detail(network);
     Rules::for_users(level, check, audit).with_effects(move |state| {
         // This rejects the reserved network `ingress`.
-check_name(network)?;
+        check_name(network)?;
         let connectable = find_connectable_task(state, task)?;
         let ConnectableTask { name, node, service, template, .. } = &connectable;
         let Some(existing) = state.network(network) else {
@@ -91,10 +91,12 @@ check_name(network)?;
         }
         let mut node_subnets = NodeSubnets::new(state, state.networks_by_name());
         let mut checked = node_subnets.check_network(network, node, &state.load(node.id));
-if checked.is_ok() && let Some(address) = address {
-    checked = node_subnets.check_fixed_address(network, address, node);
-}
-checked.map_err(|reason| {
+        if checked.is_ok()
+            && let Some(address) = address
+        {
+            checked = node_subnets.check_fixed_address(network, address, node);
+        }
+        checked.map_err(|reason| {
             Rejection::Precondition(format!("task {name} cannot join network {network} on its node: {reason}"))
         })?;
         let mut allocator = NetworkAllocator::new(state);

@@ -62,7 +62,7 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
                 history.unanswered = describe_failure(&previous.unanswered, reason);
             }
             ImageCheckResult::Postponed(reason) => {
-                history.postponed = describe_failure(&previous.postponed, reason)
+                history.postponed = describe_failure(&previous.postponed, reason);
             }
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]

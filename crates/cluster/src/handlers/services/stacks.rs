@@ -44,17 +44,17 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
     };
     let rules = Rules::for_users(spec.level(), check, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
-    let version = state.stack(&spec.name).map_or(0, |stack| stack.version);
-    if let Some(expected) = expected_version
-        && expected != version
-    {
-        return Err(Rejection::Conflict(format!(
-            "stack {} has changed since the plan was made (version {version}, planned for {expected}): plan again",
-            spec.name
-        )));
-    }
-    derive_apply(state, &complete_spec(state, spec)?)
-})
+        let version = state.stack(&spec.name).map_or(0, |stack| stack.version);
+        if let Some(expected) = expected_version
+            && expected != version
+        {
+            return Err(Rejection::Conflict(format!(
+                "stack {} has changed since the plan was made (version {version}, planned for {expected}): plan again",
+                spec.name
+            )));
+        }
+        derive_apply(state, &complete_spec(state, spec)?)
+    })
 }
 
 /// Returns `spec` with what the cluster decides: the versions of secrets and configs, the numbers of replicas
