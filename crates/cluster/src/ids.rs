@@ -30,9 +30,10 @@ fn write_base36(mut value: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 }
 
 fn parse_base36(text: &str) -> Result<u64, InvalidId> {
-    let lower = text.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
+    // `from_str_radix` also accepts uppercase letters and a leading `+`.
+    let has_only_id_characters = text.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
     match u64::from_str_radix(text, 36) {
-        Ok(value) if lower => Ok(value),
+        Ok(value) if has_only_id_characters => Ok(value),
         _ => Err(InvalidId(text.chars().take(32).collect())),
     }
 }
@@ -107,7 +108,7 @@ impl Timestamp {
         Duration::from_millis(self.millis_since(earlier))
     }
 
-    /// Returns the time between this time and `other`, whichever is earlier.
+    /// Returns the time between this time and `other`, in either order.
     #[must_use]
     pub fn abs_diff(self, other: Timestamp) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))

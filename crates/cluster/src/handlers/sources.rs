@@ -34,14 +34,15 @@ use std::{collections::BTreeMap, sync::Arc};
 const MAX_SOURCES: usize = 500;
 /// Largest number of sources of one non-admin user.
 const MAX_OWN_SOURCES: usize = 50;
-/// Largest number of former previews that a source records. The data of further ones stays.
+/// Largest number of former previews that a source records. The volumes of unrecorded previews are not
+/// deleted.
 const MAX_FORMER_PREVIEWS: usize = 500;
 /// Largest number of keys of SSH servers for one source.
 const MAX_HOST_KEYS: usize = 64;
 /// Number of a stack's deployments that users see.
 const KEPT_DEPLOYMENTS: usize = 20;
 
-/// Changed copy of a source.
+/// Copy of a source that a handler edits. `finish` turns it into events.
 struct Draft<'a> {
     state: &'a State,
     source: Source,
@@ -54,8 +55,8 @@ impl<'a> Draft<'a> {
         Draft { state, source: source.clone(), deployment_events: Vec::new() }
     }
 
-    /// Increases the version of the source, and returns it. It also serves as the unique number of a
-    /// deployment.
+    /// Increases the version of the source, and returns it. The version also serves as the unique number of a
+    /// deployment. `next_id` makes it unique in the cluster, and the `+ 1` among the calls of one command.
     fn take_number(&mut self) -> u64 {
         self.source.version = self.state.next_id().max(self.source.version + 1);
         self.source.version
@@ -65,7 +66,8 @@ impl<'a> Draft<'a> {
         Arc::make_mut(self.source.stacks.entry(name.into()).or_default())
     }
 
-    /// Replaces the deployment with this number, or adds one.
+    /// Replaces the deployment `number` of the stack `name`, or appends `deployment` if there is none with
+    /// that number. Returns the deployment as it was stored. A change of its state is announced by an event.
     fn store(&mut self, name: &str, number: u64, mut deployment: Deployment) -> Arc<Deployment> {
         let now = self.state.now();
         let deployments = &mut self.edit_stack(name).deployments;
@@ -74,6 +76,7 @@ impl<'a> Draft<'a> {
         if has_new_state {
             deployment.since = now;
         }
+        // The plan is only kept for the approval, which precedes these states.
         if deployment.state == DeploymentState::Deploying || deployment.state.is_final() {
             deployment.plan = None;
         }
@@ -83,12 +86,8 @@ impl<'a> Draft<'a> {
             None => deployments.push(deployment.clone()),
         }
         if deployments.len() > KEPT_DEPLOYMENTS {
-            // Commits for other parts of a large repository must not displace the commits that have changed
-            // the stack.
-            let older = &deployments[..KEPT_DEPLOYMENTS / 2];
-            let dropped = older.iter().position(|old| old.applied.is_none() && old.state.is_final());
-            let dropped = dropped.or_else(|| older.iter().position(|old| old.state.is_final()));
-            deployments.remove(dropped.unwrap_or(0));
+            let dropped = choose_deployment_to_drop(deployments);
+            deployments.remove(dropped);
         }
         if has_new_state {
             let source = self.source.name.clone();
@@ -98,26 +97,26 @@ impl<'a> Draft<'a> {
         deployment
     }
 
-    /// Ends the deployments of a stack that are in one of these states.
+    /// Marks the deployments of the stack `name` as superseded if they are in one of `states`.
     fn supersede(&mut self, name: &str, states: &[DeploymentState]) {
-        for old in self.edit_stack(name).deployments.clone().iter().filter(|old| states.contains(&old.state))
-        {
-            self.store(
-                name,
-                old.number,
-                Deployment { state: DeploymentState::Superseded, ..(**old).clone() },
-            );
+        let deployments = self.edit_stack(name).deployments.clone();
+        for old in deployments.iter().filter(|old| states.contains(&old.state)) {
+            let superseded = Deployment { state: DeploymentState::Superseded, ..(**old).clone() };
+            self.store(name, old.number, superseded);
         }
     }
 
-    /// Begins the deployment of a commit, in place of the deployments that have not changed the stack yet.
+    /// Begins the deployment of a commit. It supersedes the deployments that have not changed the stack yet.
+    /// `is_requested` is true if a user has asked for the deployment, and false if a poll has found the
+    /// commit.
     fn begin(&mut self, name: &str, revision: &Revision, is_requested: bool) {
-        let stored = &self.edit_stack(name).deployments;
-        let commit = stored
-            .iter()
-            .rfind(|stored| stored.commit.id == revision.commit)
-            .map(|stored| stored.commit.clone());
-        let commit = commit.unwrap_or_else(|| Commit { id: revision.commit.clone(), ..Commit::default() });
+        // A revision has only the commit's id. An earlier deployment of the commit may know its author and
+        // subject.
+        let history = &self.edit_stack(name).deployments;
+        let commit = match history.iter().rfind(|earlier| earlier.commit.id == revision.commit) {
+            Some(earlier) => earlier.commit.clone(),
+            None => Commit { id: revision.commit.clone(), ..Commit::default() },
+        };
         self.supersede(name, &[DeploymentState::Preparing, DeploymentState::Waiting]);
         let number = self.take_number();
         let reference = revision.reference.clone();
@@ -128,12 +127,14 @@ impl<'a> Draft<'a> {
             Deployment { number, reference, commit, is_requested, created, ..Deployment::default() },
         );
         self.edit_stack(name).wanted = Some(revision.clone());
+        // If a branch has returned, its preview uses the old volumes again, so they must not be deleted.
         self.source.former_previews.remove(name);
     }
 
-    /// Begins the time for which the data of a preview outlasts its stack.
+    /// Records that the stack of a preview is gone. This starts the retention time of its volumes.
     fn record_former_preview(&mut self, stack: Arc<str>) {
         let former = &mut self.source.former_previews;
+        // To free entries, forget the previews whose volumes are already deleted.
         if former.len() >= MAX_FORMER_PREVIEWS {
             former.retain(|_, former| matches!(former, FormerPreview::Kept(_)));
         }
@@ -147,6 +148,22 @@ impl<'a> Draft<'a> {
             .chain(self.deployment_events)
             .collect()
     }
+}
+
+/// Returns the position of the deployment to drop from a history that is too long. Only the older half is
+/// searched, in this order of preference:
+///
+/// 1. an ended deployment that was never applied. Commits for other parts of a large repository are of this
+///    kind, and must not push the commits that have changed the stack out of the history.
+/// 2. any ended deployment
+/// 3. the oldest deployment
+fn choose_deployment_to_drop(deployments: &[Arc<Deployment>]) -> usize {
+    let older_half = &deployments[..KEPT_DEPLOYMENTS / 2];
+    older_half
+        .iter()
+        .position(|old| old.applied.is_none() && old.state.is_final())
+        .or_else(|| older_half.iter().position(|old| old.state.is_final()))
+        .unwrap_or(0)
 }
 
 fn find_source<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Source>, Rejection> {
@@ -167,52 +184,42 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
     }
 }
 
-/// Creates a source or changes its settings. `wanted` has these settings, and the version that the source
-/// must have.
+/// Creates a source or changes its settings to those of `wanted`. This is a compare-and-swap:
+/// `wanted.version` must be the version of the stored source, or 0 for a new source.
 fn set(wanted: &Source) -> Handler<'_> {
     let name = &*wanted.name;
     let check = move |user: User| {
         user.rights.check(Action::Deploy, name)?;
-        check_share(user.state, wanted)
+        check_limit_per_user(user.state, wanted)
     };
-    let is_plain = wanted.ca_pem.is_empty() && wanted.keep_preview_data.is_none();
-    let level = if is_plain { Level::SIXTH } else { Level::SEVENTH };
+    let uses_level_7_fields = !wanted.ca_pem.is_empty() || wanted.keep_preview_data.is_some();
+    let level = if uses_level_7_fields { Level::SEVENTH } else { Level::SIXTH };
     let audit = move |state: &State| {
         let action = if state.source(name).is_some() { "source.set" } else { "source.add" };
         AuditEntry::new(action, name).in_stack(name).with_detail(&*wanted.spec.url)
     };
     Rules::for_users(level, check, audit).with_secrets(redact_command).with_effects(move |state| {
         let stored = state.source(name);
-        if stored.map_or(0, |stored| stored.version) != wanted.version {
-            return Err(Rejection::Conflict(match wanted.version {
-                0 => format!("there is already a source {name}; to change it: wharf source set {name}"),
-                _ => format!("source {name} has changed in the meantime; try again"),
-            }));
-        }
-        if let Some(other) = state.find_source_of(name)
-            && stored.is_none()
-        {
-            return Err(Rejection::Conflict(format!("stack {name} is a preview of source {}", other.name)));
-        }
-        if stored.is_none() && state.sources().count() >= MAX_SOURCES {
-            return Err(Rejection::Precondition(format!(
-                "there are already {MAX_SOURCES} sources, the largest number; to remove one: wharf source rm"
-            )));
-        }
+        check_can_set(state, stored, wanted)?;
+        // These fields are not settings, so they keep their stored values.
         let stacks = stored.map(|stored| stored.stacks.clone()).unwrap_or_default();
         let created = stored.map_or(state.now(), |stored| stored.created);
         let former_previews = stored.map(|stored| stored.former_previews.clone()).unwrap_or_default();
         let mut draft =
             Draft::new(state, &Source { stacks, created, former_previews, error: None, ..wanted.clone() });
         draft.take_number();
-        if let Some(stored) = stored.filter(|stored| stored.keep_preview_data.is_none())
+        // When a retention time is first set, it also applies to previews that were removed without a record,
+        // and are known only by their volumes.
+        if let Some(stored) = stored
+            && stored.keep_preview_data.is_none()
             && wanted.keep_preview_data.is_some()
         {
-            list_unrecorded_previews(state, stored)
-                .into_iter()
-                .for_each(|stack| draft.record_former_preview(stack));
+            for stack in list_unrecorded_previews(state, stored) {
+                draft.record_former_preview(stack);
+            }
         }
-        // The same commit can mean something else now, and the repository may be another repository.
+        // With the new settings, the same commit may give another stack, and the repository may be another
+        // one. So pending deployments end, and clearing `wanted` makes the next poll begin new ones.
         for stack in stored.into_iter().flat_map(|stored| stored.stacks.keys()) {
             draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
             draft.edit_stack(stack).wanted = None;
@@ -221,8 +228,31 @@ fn set(wanted: &Source) -> Handler<'_> {
     })
 }
 
+/// Rejects `wanted` if its version is outdated. A new source is also rejected if a preview has its name, or
+/// if the cluster has too many sources.
+fn check_can_set(state: &State, stored: Option<&Arc<Source>>, wanted: &Source) -> Result<(), Rejection> {
+    let name = &*wanted.name;
+    if stored.map_or(0, |stored| stored.version) != wanted.version {
+        return Err(Rejection::Conflict(match wanted.version {
+            0 => format!("there is already a source {name}; to change it: wharf source set {name}"),
+            _ => format!("source {name} has changed in the meantime; try again"),
+        }));
+    }
+    if let Some(other) = state.find_source_of(name)
+        && stored.is_none()
+    {
+        return Err(Rejection::Conflict(format!("stack {name} is a preview of source {}", other.name)));
+    }
+    if stored.is_none() && state.sources().count() >= MAX_SOURCES {
+        return Err(Rejection::Precondition(format!(
+            "there are already {MAX_SOURCES} sources, the largest number; to remove one: wharf source rm"
+        )));
+    }
+    Ok(())
+}
+
 /// Checks the limit of sources for one user. A user at the limit may still change existing sources.
-fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
+fn check_limit_per_user(state: &State, wanted: &Source) -> Result<(), Refusal> {
     let own: Vec<_> =
         state.sources().filter(|source| source.author.account == wanted.author.account).collect();
     if own.len() < MAX_OWN_SOURCES || own.iter().any(|source| source.name == wanted.name) {
@@ -233,7 +263,8 @@ fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
     )))
 }
 
-/// Deletes the volumes of a former preview, or forgets the preview.
+/// Takes the step that is due for the former preview `stack` of the source `name`: deletes its volumes after
+/// the retention time, or only drops its record. `find_cleanup` decides which.
 fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::SEVENTH).with_effects(move |state| {
         let stored = find_source(state, name)?;
@@ -265,8 +296,9 @@ fn remove(name: &str) -> Handler<'_> {
     })
 }
 
-/// Records a poll of a repository, unless the source has changed meanwhile. So a slow poll cannot bring an
-/// old commit back.
+/// Records the result of polling a repository: its error, or the commit that each stack should run. `version`
+/// is the source's version when the poll began. The poll is rejected if the source has changed since then, so
+/// a slow poll cannot bring an old commit back.
 fn record_poll<'a>(name: &'a str, version: u64, poll: &'a PollResult) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let stored = find_source(state, name)?;
@@ -286,11 +318,13 @@ fn record_poll<'a>(name: &'a str, version: u64, poll: &'a PollResult) -> Handler
         draft.source.error = None;
         draft.source.skipped_branches.clone_from(skipped_branches);
         for (stack, revision) in wanted {
-            let is_known = stored
+            let is_already_wanted = stored
                 .stacks
                 .get(stack.as_str())
-                .is_some_and(|stored| stored.wanted.as_ref() == Some(revision));
-            if !is_known && (stack == name || state.is_free_for_preview(stored, stack)) {
+                .is_some_and(|known| known.wanted.as_ref() == Some(revision));
+            let is_main_stack = stack == name;
+            // A preview must not take over a stack that somebody else has created.
+            if !is_already_wanted && (is_main_stack || state.is_free_for_preview(stored, stack)) {
                 draft.begin(stack, revision, false);
             }
         }
@@ -320,10 +354,13 @@ fn remove_obsolete_previews(
             &[DeploymentState::Preparing, DeploymentState::Waiting, DeploymentState::Deploying],
         );
         draft.source.stacks.remove(stack);
-        // A stack of this name that somebody else has created stays.
+        // Another creation time means that somebody else has created a stack of this name, so that stack
+        // stays.
         if state.stack(stack).is_some_and(|found| Some(found.created) == preview.stack_created) {
             let removal = stacks::remove(stack).derive_events(&after)?;
-            removal.iter().for_each(|event| crate::state::apply(&mut after, event));
+            for event in &removal {
+                crate::state::apply(&mut after, event);
+            }
             events.extend(removal);
         }
         if after.stack(stack).is_none() {
@@ -333,15 +370,17 @@ fn remove_obsolete_previews(
     Ok(events)
 }
 
-/// Stores the keys of SSH servers that the source has met for the first time.
+/// Stores the keys of SSH servers that the source has connected to for the first time (trust on first use).
+/// The key of a known server is never replaced.
 fn trust_hosts<'a>(name: &'a str, keys: &'a [String]) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let stored = find_source(state, name)?;
-        let is_new = |key: &&String| {
+        // A key is a line of `known_hosts`, whose first word is the host: `example.com ssh-ed25519 AAAA...`.
+        let is_for_new_host = |key: &&String| {
             stored.host_keys.iter().all(|other| other.split(' ').next() != key.split(' ').next())
         };
         let mut draft = Draft::new(state, stored);
-        draft.source.host_keys.extend(keys.iter().filter(is_new).cloned());
+        draft.source.host_keys.extend(keys.iter().filter(is_for_new_host).cloned());
         if draft.source.host_keys.len() > MAX_HOST_KEYS {
             return Err(Rejection::Precondition(format!(
                 "source {name} has met more than {MAX_HOST_KEYS} SSH servers"

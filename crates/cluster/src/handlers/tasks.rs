@@ -4,12 +4,16 @@
 //! command, so each part is checked again, and omitted if it no longer applies. The calls of `planted_bugs`
 //! let tests switch a check off, to prove that the simulation notices. They do nothing in released programs.
 //!
-//! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may
-//! still run. It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator
-//! keeps one of the two tasks.
+//! A task is *wanted* if it should be ready or running, has its slot, and has not ended. A started task can
+//! become *lost* when its node goes down: it loses its slot to a successor, but may still run. It stays
+//! *recoverable* until it ends or is asked to stop: if the node returns, an orchestrator keeps one of the two
+//! tasks.
 //!
-//! `first_use` decides what belongs to a node after a task's first reports. `preemption` stops tasks for more
-//! important ones.
+//! States are compared by their order. Desired states are `Ready < Running < Shutdown < Remove`. Actual
+//! states go from `New`, `Pending` and `Assigned`, through the agent's states, to the final ones.
+//!
+//! `first_use` confirms or undoes the reservation of a task's new volumes on its node. `preemption` stops
+//! tasks to free capacity for tasks with a higher priority.
 
 mod first_use;
 pub(super) mod preemption;
@@ -32,17 +36,18 @@ use std::{
     sync::Arc,
 };
 
-/// Creates tasks, unless their slot already has a wanted task with the same template: one that should be
-/// ready or running, and has not lost its slot. A task waits if another task of its slot may run.
+/// Creates tasks, except where the slot already has a wanted task with the same template that can stay on its
+/// node. If another task occupies the slot, the new task is only prepared (`Ready`), and started later.
 pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| derive_creation(state, tasks))
 }
 
 pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
     let mut next_id = state.next_id();
+    // Service, slot and template version of the tasks that this command has created so far.
     let mut created: BTreeSet<(ServiceId, Slot, u64)> = BTreeSet::new();
-    // Slots in which a task of this command may run.
-    let mut running: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
+    // Slots in which this command has created a task with the desired state `Running`.
+    let mut started_slots: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
     let mut events = Vec::with_capacity(tasks.len());
     for task in tasks {
         let Some(service) = state.service(task.service) else { continue };
@@ -51,8 +56,9 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
                 && other.template_version == task.template_version
                 && !is_leaving_node(state, other)
         });
-        let is_valid = service.templates.contains_key(&task.template_version) && !service.removing;
-        if has_same_task || !is_valid || task.desired > DesiredState::Running {
+        let has_usable_template = service.templates.contains_key(&task.template_version) && !service.removing;
+        let is_created_stopped = task.desired > DesiredState::Running;
+        if has_same_task || !has_usable_template || is_created_stopped {
             continue;
         }
         if !created.insert((task.service, task.slot, task.template_version)) {
@@ -63,11 +69,12 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         let is_occupied = if uses_legacy_slot_rule(state) {
             state.is_occupied(task.service, task.slot, None)
         } else {
-            state.find_blocking_task(task.into()).is_some() || running.contains(&(task.service, task.slot))
+            state.find_blocking_task(task.into()).is_some()
+                || started_slots.contains(&(task.service, task.slot))
         };
         let desired = if is_occupied { DesiredState::Ready } else { task.desired };
         if desired == DesiredState::Running {
-            running.insert((task.service, task.slot));
+            started_slots.insert((task.service, task.slot));
         }
         events.push(Event::TaskCreated {
             id: TaskId(next_id),
@@ -93,9 +100,11 @@ fn uses_legacy_slot_rule(state: &State) -> bool {
     state.level() < Level::FOURTH
 }
 
-/// Returns whether a task has to leave its node, so that another task of the same template may be created
-/// before this one is stopping: the node no longer meets the rules of the template (since feature level 4),
-/// or is drained or shuts down (since feature level 5).
+/// Returns whether a task has to leave its node. Its replacement may then be created with the same template,
+/// before the task is asked to stop. A task has to leave if:
+///
+/// * the node no longer meets the template's placement rules or affinities (since feature level 4)
+/// * the node is drained or shuts down (since feature level 5)
 fn is_leaving_node(state: &State, task: &Task) -> bool {
     if state.level() < Level::FOURTH {
         return false;
@@ -120,29 +129,35 @@ pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
         for (id, node_id) in placements {
             let (Some(task), Some(node)) = (state.task(*id), state.node(*node_id)) else { continue };
             let needs_node = task.node.is_none() && task.is_wanted() && !placed.contains(id);
-            // If a lost task of the slot has returned with its node, an orchestrator first chooses one of the
-            // two.
+            // If a lost task of the slot has returned with its node, this task is not placed until an
+            // orchestrator has chosen which of the two keeps the slot.
             if !needs_node || state.has_returned_predecessor(task) {
                 continue;
             }
             let Some(template) = state.template_of(task) else { continue };
             let load = loads.entry(*node_id).or_insert_with(|| state.load(*node_id));
             let candidate = Candidate { template, service: task.service, slot: task.slot };
-            let checked = compute_allocation(candidate, node, load, &locations);
-            if checked.is_ok() || planted_bugs::is_active(Bug::PlacementUnchecked) {
-                let allocation = checked.ok().flatten();
-                load.add_task(*id, task.service, template);
-                load.assign_devices(*id, allocation.as_ref());
-                placed.insert(*id);
-                events.extend(locations.add_placement(candidate, *node_id));
-                events.push(Event::TaskPlaced { id: *id, node: *node_id, allocation });
-            }
+            let allocation = match compute_allocation(candidate, node, load, &locations) {
+                Ok(allocation) => allocation,
+                Err(_) if planted_bugs::is_active(Bug::PlacementUnchecked) => None,
+                Err(_) => continue,
+            };
+            // Later placements of this command must see the resources that this one takes.
+            load.add_task(*id, task.service, template);
+            load.assign_devices(*id, allocation.as_ref());
+            placed.insert(*id);
+            events.extend(locations.add_placement(candidate, *node_id));
+            events.push(Event::TaskPlaced { id: *id, node: *node_id, allocation });
         }
         events
     })
 }
 
-/// Stores new reasons why tasks have no node. Tasks that were `new` become `pending`.
+/// Stores the scheduler's reasons why tasks have no node. `New` tasks that have a reason become `Pending`.
+///
+/// * `reasons` has a service, a template version, and the reason for the tasks of that version. `None`
+///   deletes the stored reason.
+/// * `waits` lists the services and template versions whose tasks only wait for a dependency.
 pub(crate) fn explain<'a>(
     reasons: &'a [(ServiceId, u64, Option<Arc<str>>)],
     waits: &'a [(ServiceId, u64)],
@@ -179,6 +194,7 @@ pub(crate) fn explain<'a>(
 pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
     let level = reports.iter().map(TaskReport::level).max().unwrap_or_default();
     Rules::for_controllers(level).with_events(move |state| {
+        // State of each task after the reports that this command has accepted so far.
         let mut reached: BTreeMap<TaskId, TaskState> = BTreeMap::new();
         let mut events = Vec::with_capacity(reports.len());
         for report in reports {
@@ -186,23 +202,23 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             let from = reached.get(&report.task).copied().unwrap_or(task.status.state);
             // Only controllers set the other states.
             let is_agent_state = report.state > TaskState::Assigned && report.state != TaskState::Orphaned;
-            // `has_status_changes` compares a report with the state before the command. After another report
-            // of the same command, a report that restores that state is news too: for example, a container
-            // was paused and then resumed.
-            let repeats_earlier_report = state.level() >= Level::FOURTH
+            // One command can report that a container was paused, and then that it was resumed.
+            // `has_status_changes` compares with the status before the command, so it would drop the second
+            // report. Therefore a report is accepted if this command has accepted one with the same state.
+            let follows_accepted_report = state.level() >= Level::FOURTH
                 && !from.is_final()
                 && reached.get(&report.task) == Some(&report.state);
             let is_new = from.may_become(report.state)
-                || repeats_earlier_report
-                || has_status_changes(state, task, report);
-            let is_forward = is_new || planted_bugs::is_active(Bug::ReportsGoBack);
-            if task.node == Some(report.node) && is_agent_state && is_forward {
+                || follows_accepted_report
+                || has_status_changes(state, task, report)
+                || planted_bugs::is_active(Bug::ReportsGoBack);
+            if task.node == Some(report.node) && is_agent_state && is_new {
                 reached.insert(report.task, report.state);
                 events.push(Event::TaskReported { report: report.clone() });
             }
         }
-        // Below this level, some controllers may have a version that leaves volumes on the node of the first
-        // placement.
+        // Older controllers never undo the reservation of a volume, and all controllers must derive the same
+        // events. So this begins at feature level 5.
         if state.level() >= Level::FIFTH {
             let settled = first_use::settle(state, &events);
             events.extend(settled);
@@ -223,16 +239,20 @@ impl State {
     }
 }
 
-/// Returns whether a report that repeats the state of `task` contains other changes: the progress of
-/// preparing, the reason for waiting, or a running task's pause, addresses or message. Below feature level 3,
-/// such reports are ignored, and below feature level 4 new reasons for waiting are.
+/// Returns whether a report repeats the state of `task`, but changes other parts of its status:
+///
+/// * `Preparing`: the message, which shows the progress
+/// * `Ready`: the message, which says why the task waits (since feature level 4)
+/// * `Starting` and `Running`: the pause, message, addresses, process or standalone container
+///
+/// Below feature level 3, no such change counts.
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
     let has_changes = match report.state {
         TaskState::Preparing => task.status.message != report.message,
         TaskState::Ready => state.level() >= Level::FOURTH && task.status.message != report.message,
         TaskState::Starting | TaskState::Running => {
             let has_new_addresses = !report.addresses.is_empty() && task.status.addresses != report.addresses;
-            // The first report after a move has the process id on the new node.
+            // After a live move, the stored status has no process id until the new node reports one.
             let has_arrived =
                 state.level() >= Level::FIFTH && task.status.pid.is_none() && report.pid.is_some();
             let has_new_status = task.status.paused != report.paused || task.status.message != report.message;
@@ -250,13 +270,16 @@ fn has_container_changes(task: &Task, report: &TaskReport) -> bool {
     if report.container.is_none() {
         return false;
     }
+    // The time of the report is the start time of the process, so another time means that it was restarted.
     let has_same_process = (status.exit, status.pid) == (report.exit, report.pid)
         && status.started.is_none_or(|started| started == report.at);
     let has_same_network = status.ports == report.ports && status.addresses == report.addresses;
     status.container != report.container || !has_same_process || !has_same_network
 }
 
-/// Sets desired states that go forward. A task without a node has no agent to stop it, and ends at once.
+/// Sets the desired states of tasks. A desired state never goes back, and a task is not started while its
+/// slot is occupied. A task that is stopped before it has a node ends at once, because no agent would report
+/// its end.
 pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
     let check =
         move |user: User| tasks.iter().try_for_each(|(task, _)| user.check_task(Action::Restart, *task));
@@ -267,8 +290,9 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
         )
     };
     Rules::for_users(Level::FIRST, check, audit).with_events(move |state| {
+        // Desired states that this command has set so far.
         let mut reached: BTreeMap<TaskId, DesiredState> = BTreeMap::new();
-        let mut running: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
+        let mut started_slots: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
         let mut events = Vec::with_capacity(tasks.len());
         for (id, desired) in tasks {
             let Some(task) = state.task(*id) else { continue };
@@ -276,7 +300,7 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
             if *desired <= from {
                 continue;
             }
-            if *desired == DesiredState::Running && !may_run(state, task, &mut running) {
+            if *desired == DesiredState::Running && !try_claim_slot(state, task, &mut started_slots) {
                 continue;
             }
             reached.insert(*id, *desired);
@@ -290,20 +314,21 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
     })
 }
 
-/// Returns whether a task may run: no task has to end first, and the same command lets no other task of the
-/// slot run. `running` contains the slots in which it does. The slot of `task` is added.
-fn may_run(state: &State, task: &Task, running: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
+/// Returns whether a task may start: its service is not being removed, no other task has to end first, and
+/// this command has started no other task of the slot. If so, the slot is added to `started_slots`. Below
+/// feature level 4, only the legacy rule is checked.
+fn try_claim_slot(state: &State, task: &Task, started_slots: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
     if uses_legacy_slot_rule(state) {
         return !state.is_occupied(task.service, task.slot, Some(task.id));
     }
     let is_removed = state.service(task.service).is_none_or(|service| service.removing);
     !is_removed
         && state.find_blocking_task(task.into()).is_none()
-        && running.insert((task.service, task.slot))
+        && started_slots.insert((task.service, task.slot))
 }
 
-/// Marks tasks as lost that lose their slots together with their nodes. Removes the mark from tasks that get
-/// their slots back. Stopping and ended tasks are not changed.
+/// Sets (`true`) or clears (`false`) the mark `lost` of tasks. Tasks that have no node, were asked to stop or
+/// have ended are not changed.
 pub(crate) fn set_lost(tasks: &[(TaskId, bool)]) -> Handler<'_> {
     Rules::for_controllers(Level::FOURTH).with_events(move |state| {
         let tasks: BTreeMap<TaskId, bool> = tasks.iter().copied().collect();
@@ -329,7 +354,7 @@ pub(crate) fn remove(tasks: &[TaskId]) -> Handler<'_> {
     })
 }
 
-/// Marks tasks as orphaned whose node is not ready or has left.
+/// Ends tasks as `Orphaned`, if their node is still not ready or has left the cluster.
 pub(crate) fn orphan(tasks: &[TaskId]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| {
         let tasks: BTreeSet<TaskId> = tasks.iter().copied().collect();

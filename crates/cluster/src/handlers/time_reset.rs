@@ -9,7 +9,8 @@ use crate::{
     state::{Rejection, State},
 };
 
-/// `from` is the time of the leader. The time of the state is only as recent as its last command.
+/// Sets the cluster's time back to `to`. `from` is the leader's time before the reset. It is a parameter
+/// because `state.now()` is only the time of the last command.
 pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
     let audit = move |_: &State| {
         let detail = format!("back by {} s", from.duration_since(to).as_secs());

@@ -4,6 +4,9 @@
 //! `removing`, and deletes it once all nodes have confirmed that the data is gone. A volume is *lost* if all
 //! its nodes have left the cluster. It is *found* if it is known only from a node's report of its data.
 //!
+//! The agent itself provides a volume whose `driver` is empty. Any other driver names a Docker volume plugin
+//! or a CSI driver.
+//!
 //! The submodules have the commands about reports of data, moves, holds, backups, standbys and CSI drivers.
 
 pub(super) mod backups;
@@ -39,7 +42,8 @@ impl State {
 pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeId>) -> Handler<'a> {
     let check = move |user: User| {
         let stack = find_owner(name, None, &spec.labels);
-        // The rejection of an existing name tells Docker's clients that they can use the volume.
+        // An existing name is rejected below with a conflict, which tells Docker's clients that they can use
+        // the volume. So the full check, whose refusal would hide that conflict, is skipped.
         if user.state.volume(name).is_some() {
             return user.rights.check(Action::Deploy, stack);
         }
@@ -48,6 +52,7 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeI
     let audit = move |state: &State| {
         AuditEntry::for_volume(state, "volume.create", name).or_labelled(name, &spec.labels)
     };
+    // Not even an admin may name the storage of another CSI volume, which would then have two writers.
     let guard = move |user: User| check_existing_ids(user.state, [(name, spec)].into_iter());
     let redact = |command: &mut Command| {
         if let Command::CreateVolume { spec, .. } = command {
@@ -87,8 +92,8 @@ fn check_plugin_exists(state: &State, spec: &VolumeSpec, node: Option<NodeId>) -
     )))
 }
 
-/// Rejects a new volume of a plugin while a node has to remove an earlier one of this name. The plugin may
-/// have the same data on all nodes, so that this node would remove the new volume.
+/// Rejects a new volume of a plugin while some node still has to delete an earlier volume of this name. The
+/// plugin may share its data between all nodes, so that deletion would hit the new volume.
 fn check_no_pending_removal(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), Rejection> {
     if spec.driver.is_empty() {
         return Ok(());
@@ -113,23 +118,25 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
         if state.level() < Level::FOURTH {
             return legacy_remove(state, volume, &services, force);
         }
-        volume_data::check_not_copied(state, volume)?;
+        volume_data::check_not_being_copied(state, volume)?;
         let record = if services.is_empty() {
             if force { VolumeRecord::DeleteNow } else { VolumeRecord::DeleteWithData }
         } else if state.is_volume_lost(volume) {
-            // Services that use a lost volume wait for it until a user gives it up.
+            // Services that use a lost volume wait for its data. With this removal, the user gives the data
+            // up, and the services start with an empty volume.
             VolumeRecord::Keep
         } else {
             return Err(create_in_use_error(name, &services));
         };
         let mut events = remove_everywhere(state, volume, record);
+        // Nodes that had the volume before a failover may still have snapshots of it.
         events.extend(standbys::delete_on_former_nodes(state, volume));
         Ok(events)
     })
 }
 
-/// Removes a volume below feature level 4, where the state does not contain the data that nodes have of
-/// volumes.
+/// Removes a volume below feature level 4, where nodes do not report which volumes they have data of.
+/// `services` are the services that use the volume.
 fn legacy_remove(
     state: &State,
     volume: &Volume,
@@ -172,7 +179,8 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     let current_nodes = volume.nodes.keys().copied().filter(|node| state.node(*node).is_some());
     let nodes_with_data: BTreeSet<NodeId> =
         current_nodes.chain(state.nodes_with_volume_data(&volume.name).map(|node| node.id)).collect();
-    // These nodes may have data of the volume that the state does not contain.
+    // These nodes have not reported their volumes since the cluster was restored from a backup, so they may
+    // have data too.
     let unreported =
         state.nodes().filter(|node| node.volumes.awaits_report && !nodes_with_data.contains(&node.id));
     let unreported: Vec<NodeId> = unreported.map(|node| node.id).collect();
@@ -180,6 +188,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
         |node: NodeId| Event::VolumeDeletionRequested { name: name(), node, copied_by_move: None };
     let mut events = Vec::new();
     if record == VolumeRecord::Keep {
+        // Backups of the empty volume would make the good backups expire, so they are paused.
         events.extend(backups::pause(state, volume));
         events.extend(volume.nodes.keys().map(|node| Event::VolumeUnplaced { name: name(), node: *node }));
         events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
@@ -187,7 +196,8 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
         events.push(Event::VolumeRemoved { name: name() });
         events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
     } else if !volume.removing {
-        // These nodes now belong to the volume, so that its removal also waits for them.
+        // The record stays until each node of the volume has confirmed the deletion (`confirm_deletion`).
+        // Nodes with a stale copy are added to the volume, so that the removal waits for them too.
         let copies = nodes_with_data.into_iter().filter(|node| !volume.nodes.contains_key(node));
         events.extend(copies.map(|node| Event::VolumePlaced { name: name(), node }));
         events.extend(unreported.into_iter().map(request_deletion));
@@ -210,7 +220,8 @@ pub(super) fn derive_anonymous_volume_removal(state: &State, service: &Service) 
     unused.flat_map(|volume| remove_everywhere(state, volume, VolumeRecord::DeleteWithData)).collect()
 }
 
-/// Returns the effects of a node's report that it has deleted volumes.
+/// Records a node's report that it has deleted the data of volumes. The record of a volume that is being
+/// removed is deleted when no other node of the volume is left in the cluster.
 pub(crate) fn confirm_deletion(node: NodeId, names: &[String]) -> Handler<'_> {
     Rules::for_controllers(Level::THIRD).with_events(move |state| {
         let mut events = Vec::new();
@@ -242,8 +253,6 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         return Ok(events);
     }
     let stack: Arc<str> = spec.name.as_str().into();
-    // A volume is `found` if it is known only from a node's report of its data. The first stack that declares
-    // it determines its settings.
     for (name, wanted) in &spec.volumes {
         if let Some(policy) = &wanted.backup {
             backups::check_policy(state, spec, name, policy)?;
@@ -252,40 +261,54 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         if state.volume(name).is_none_or(|existing| existing.spec.driver != wanted.driver) {
             check_no_pending_removal(state, name, wanted)?;
         }
-        match state.volume(name) {
-            None if wanted.external => return Err(Rejection::missing_external_volume(name)),
-            Some(_) if wanted.external => {}
-            Some(existing)
-                if existing.spec.driver != wanted.driver && !is_changeable(state, existing, &stack) =>
-            {
-                return Err(Rejection::Precondition(format!(
-                    "volume {name} exists with another driver: choose another name, or delete it with its data \
-                     (wharf volume rm {name})"
-                )));
+        let existing = state.volume(name);
+        if wanted.external {
+            if existing.is_none() {
+                return Err(Rejection::missing_external_volume(name));
             }
-            Some(existing)
-                if !existing.spec.can_get_options_of(wanted)
-                    && is_created(state, existing)
-                    && !existing.found =>
-            {
-                return Err(Rejection::Precondition(format!(
-                    "volume {name} exists with other driver_opts: choose another name, or delete it with its data \
-                     (wharf volume rm {name})"
-                )));
-            }
-            Some(existing) if keeps_settings(existing, wanted, &stack) => {}
-            _ => events.push(Event::VolumeRecorded {
-                name: name.as_str().into(),
-                stack: Some(stack.clone()),
-                spec: wanted.clone(),
-            }),
+            continue;
         }
+        if let Some(existing) = existing {
+            check_settings_can_change(state, name, existing, wanted, &stack)?;
+            if keeps_settings(existing, wanted, &stack) {
+                continue;
+            }
+        }
+        events.push(Event::VolumeRecorded {
+            name: name.as_str().into(),
+            stack: Some(stack.clone()),
+            spec: wanted.clone(),
+        });
     }
     Ok(events)
 }
 
-/// Returns whether a node has created a volume with its present settings. A plugin keeps its volume even if
-/// no task has started with it.
+/// Rejects another driver or other driver options for an existing volume that cannot get them any more.
+fn check_settings_can_change(
+    state: &State,
+    name: &str,
+    existing: &Volume,
+    wanted: &VolumeSpec,
+    stack: &Arc<str>,
+) -> Result<(), Rejection> {
+    if existing.spec.driver != wanted.driver && !can_change_driver(state, existing, stack) {
+        return Err(Rejection::Precondition(format!(
+            "volume {name} exists with another driver: choose another name, or delete it with its data \
+             (wharf volume rm {name})"
+        )));
+    }
+    // A found volume has no settings of its own yet, so it accepts any options.
+    if !existing.spec.can_get_options_of(wanted) && is_created(state, existing) && !existing.found {
+        return Err(Rejection::Precondition(format!(
+            "volume {name} exists with other driver_opts: choose another name, or delete it with its data \
+             (wharf volume rm {name})"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns whether a node, a plugin or a CSI driver has created a volume with its present settings. A plugin
+/// keeps its volume even if no task has started with it.
 fn is_created(state: &State, volume: &Volume) -> bool {
     let is_in_plugin =
         !volume.spec.driver.is_empty() && state.nodes_with_volume_data(&volume.name).next().is_some();
@@ -293,16 +316,22 @@ fn is_created(state: &State, volume: &Volume) -> bool {
     is_in_plugin || is_in_csi || !volume.nodes.is_empty()
 }
 
-/// Returns whether a stack may give a volume another driver, because the volume has no data of its present
-/// one.
-fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
+/// Returns whether `stack` may give a volume another driver. This is allowed for a found volume, and for a
+/// volume of this stack that has not been created yet.
+fn can_change_driver(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
     volume.found
         || (!is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack))
 }
 
-/// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume
-/// determines its settings. A stack with backups takes over a volume that no other one declares, such as one
-/// that a user has restored. So does a stack whose directory was uploaded before it was applied.
+/// Returns whether an existing volume stays as it is when `stack` declares it with the settings `wanted`.
+///
+/// * A found volume gets the settings of the first stack that declares it.
+/// * A volume of this stack gets the new settings, if they differ.
+/// * Any other volume keeps its settings, with two exceptions in which the stack takes it over:
+///   * The stack declares backups for it, for example after a user has restored it. `backups::check_policy`
+///     has ensured that no other stack declares it.
+///   * It belongs to no stack and holds a directory of the Compose project, which was uploaded before the
+///     stack was applied.
 fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> bool {
     if volume.found {
         return false;

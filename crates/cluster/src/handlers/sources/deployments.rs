@@ -1,8 +1,10 @@
 //! The state machine of a deployment, which brings one Git commit to the stack of a source.
 //!
-//! Once the commit is applied, the stack is on *trial*: the leader watches whether the new tasks work, and
-//! the source keeps the previous spec as the *fallback* for a rollback. A step that changes a stack records
-//! that in the same command, so a new leader neither repeats nor loses it.
+//! A source is a Git repository from which the cluster deploys a main stack, and a *preview* stack for each
+//! chosen branch. Once a commit is applied, the stack is on *trial*: the leader watches whether the new tasks
+//! work, and the source keeps the previous spec as the *fallback* for a rollback. An *outage* means that the
+//! stack as a whole is not available; unlike a failure of the new tasks, it causes no rollback. A step that
+//! changes a stack records that change in the same command, so a new leader neither repeats nor loses it.
 //!
 //! # States
 //!
@@ -52,7 +54,7 @@ impl State {
     pub(crate) fn plan_return(&self, fallback: &StackSpec) -> Command {
         let mut spec = fallback.clone();
         // A version of a secret or config that no service has used may be deleted by now. The current version
-        // replaces it.
+        // then replaces it. If no version is left, the file is dropped from the spec.
         for kind in [FileKind::Secret, FileKind::Config] {
             spec.files_mut(kind).retain(|name, file| {
                 if file.external || self.file_version(kind, name, &file.version).is_some() {
@@ -67,42 +69,48 @@ impl State {
     }
 }
 
+/// Returns the source that deploys the stack `name`, and the source's record of that stack.
 fn find_stack<'a>(
     state: &'a State,
     name: &str,
 ) -> Result<(&'a Arc<Source>, &'a Arc<SourceStack>), Rejection> {
     let source = state.find_source_of(name).ok_or_else(|| Rejection::missing("source", name))?;
-    Ok((source, source.stacks.get(name).ok_or_else(|| refuse_unread(source))?))
+    Ok((source, source.stacks.get(name).ok_or_else(|| refuse_unknown_commit(source))?))
 }
 
-fn refuse_unread(source: &Source) -> Rejection {
+/// Returns the rejection for a source whose repository has not been polled yet, or whose last poll has
+/// failed.
+fn refuse_unknown_commit(source: &Source) -> Rejection {
     let reason = source.error.as_ref().map_or("try again in a moment", |error| &error.message);
     Rejection::Precondition(format!("source {} does not know its newest commit: {reason}", source.name))
 }
 
-fn describe(state: &State, action: &str, name: &str) -> AuditEntry {
+fn create_audit_entry(state: &State, action: &str, name: &str) -> AuditEntry {
     let last = find_stack(state, name).ok().and_then(|(_, stack)| stack.deployments.last());
     let detail = last.map(|last| last.commit.describe()).unwrap_or_default();
     AuditEntry::new(action, name).in_stack(name).with_detail(detail)
 }
 
-/// Deploys the wanted commit of a stack again, also if it has failed or changes nothing.
+/// Deploys the commit that the last poll has found again, even if it has failed before or changes nothing.
 pub(super) fn request(name: &str) -> Handler<'_> {
     let check = move |user: User| user.rights.check(Action::Deploy, name);
-    let audit = move |state: &State| describe(state, "source.deploy", name);
+    let audit = move |state: &State| create_audit_entry(state, "source.deploy", name);
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
-        let (Some(wanted), None) = (&stack.wanted, &source.error) else { return Err(refuse_unread(source)) };
+        let (Some(wanted), None) = (&stack.wanted, &source.error) else {
+            return Err(refuse_unknown_commit(source));
+        };
         let mut draft = Draft::new(state, source);
         draft.begin(name, wanted, true);
         Ok(draft.finish())
     })
 }
 
-/// Approves the plan of the deployment with this number.
+/// Approves the plan of the deployment `number` of the stack `name`. The deployment keeps the plan and
+/// returns to `Preparing`, where the leader picks it up again.
 pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
     let check = move |user: User| user.rights.check(Action::Deploy, name);
-    let audit = move |state: &State| describe(state, "source.approve", name);
+    let audit = move |state: &State| create_audit_entry(state, "source.approve", name);
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
         let waiting =
@@ -120,7 +128,8 @@ pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
     })
 }
 
-/// Takes a step of the deployment with this number.
+/// Follows one arrow of the module's diagram for the deployment `number` of the stack `name`. The step is
+/// rejected if the deployment is no longer where the arrow begins.
 pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) -> Handler<'a> {
     let level = match step {
         DeploymentStep::Recheck { .. } | DeploymentStep::Conclude { .. } => Level::SEVENTH,
@@ -129,86 +138,104 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
     Rules::for_controllers(level).with_secrets(redact_command).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
         let phase = stack.trial.as_ref().map(|trial| trial.phase).unwrap_or_default();
-        let current = match step {
-            DeploymentStep::Succeed | DeploymentStep::Fail { .. } if phase != TrialPhase::Applied => None,
-            DeploymentStep::Succeed | DeploymentStep::Fail { .. } | DeploymentStep::Conclude { .. } => {
-                stack.find_in_state(DeploymentState::Deploying)
-            }
-            _ => stack.find_preparation(),
-        };
-        let current =
-            current.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
+        let current = find_deployment_for_step(stack, phase, step)
+            .filter(|deployment| deployment.number == number)
+            .ok_or_else(|| refuse_outdated(name))?;
         let mut draft = Draft::new(state, source);
-        let mut next = (**current).clone();
+        let mut updated = (**current).clone();
         let mut events = Vec::new();
-        next.message.clear();
+        updated.message.clear();
         match step {
             DeploymentStep::Delay { commit, message } => {
-                next.commit = commit.clone();
-                next.message = message.clone();
+                updated.commit = commit.clone();
+                updated.message = message.clone();
             }
             DeploymentStep::Refuse { commit, message } => {
-                next.state = DeploymentState::Failed;
-                next.commit = commit.clone();
-                next.message = message.clone();
+                updated.state = DeploymentState::Failed;
+                updated.commit = commit.clone();
+                updated.message = message.clone();
             }
+            // Both steps assume that the commit gives the same stack as the running commit.
             DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
                 if !stack.is_unchanged_by(current, &prepared.fingerprint) =>
             {
-                return Err(refuse_late(name));
+                return Err(refuse_outdated(name));
             }
             DeploymentStep::Skip { prepared } => {
-                record_preparation(&mut next, prepared, DeploymentState::Unchanged);
+                record_preparation(&mut updated, prepared, DeploymentState::Unchanged);
             }
             DeploymentStep::Recheck { prepared } => {
-                record_preparation(&mut next, prepared, DeploymentState::Deploying);
+                record_preparation(&mut updated, prepared, DeploymentState::Deploying);
                 draft.edit_stack(name).trial = Some(begin_watch(state, TrialPhase::Unchanged));
             }
             DeploymentStep::Wait { prepared, plan } => {
-                if next.plan.replace(plan.clone()).is_some() {
-                    "the plan has changed since it was approved".clone_into(&mut next.message);
+                // A deployment that is `Preparing` has a plan only if a user has approved that plan.
+                let approved_plan = updated.plan.replace(plan.clone());
+                if approved_plan.is_some() {
+                    "the plan has changed since it was approved".clone_into(&mut updated.message);
                 }
-                // An approval of the earlier plan must not approve the new plan.
-                next.number = draft.take_number();
-                record_preparation(&mut next, prepared, DeploymentState::Waiting);
+                // An approval names the deployment's number. With a new number, an approval of an earlier
+                // plan cannot approve this one.
+                updated.number = draft.take_number();
+                record_preparation(&mut updated, prepared, DeploymentState::Waiting);
             }
             DeploymentStep::Apply { prepared, command } => {
                 events = begin_trial(&mut draft, name, stack, command)?;
-                record_preparation(&mut next, prepared, DeploymentState::Deploying);
-                next.applied = Some(state.now());
+                record_preparation(&mut updated, prepared, DeploymentState::Deploying);
+                updated.applied = Some(state.now());
             }
             DeploymentStep::Succeed => {
-                next.state = DeploymentState::Deployed;
+                updated.state = DeploymentState::Deployed;
                 draft.edit_stack(name).trial = None;
             }
             DeploymentStep::Fail { message, returns_from } => {
-                next.message.clone_from(message);
-                events = end_failed_trial(&mut draft, name, &mut next, *returns_from)?;
+                updated.message.clone_from(message);
+                events = end_failed_trial(&mut draft, name, &mut updated, *returns_from)?;
             }
             DeploymentStep::Conclude { outage } => {
-                (next.state, next.message) = conclude(name, phase, &current.message, outage.as_deref());
+                (updated.state, updated.message) = conclude(name, phase, &current.message, outage.as_deref());
                 draft.edit_stack(name).trial = None;
             }
         }
-        let stored = draft.store(name, number, next);
-        // After an outage that the commit has not caused, the stack keeps it, and the next commit can return
-        // to it.
-        let is_kept = matches!(step, DeploymentStep::Conclude { .. }) && phase != TrialPhase::RollingBack;
-        if is_kept || matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
+        let stored = draft.store(name, number, updated);
+        // Unless the stack was rolled back, `Conclude` leaves the commit in place, even after an outage: the
+        // commit has not caused it. So the commit counts as running, and a later rollback can return to it.
+        let keeps_commit =
+            matches!(step, DeploymentStep::Conclude { .. }) && phase != TrialPhase::RollingBack;
+        if keeps_commit || matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
             draft.edit_stack(name).running = Some(stored);
         }
-        // The source comes first, so that the other events delete no content that its fallback needs.
+        // The source is stored first, so that the stack's events delete no secret or config that the fallback
+        // needs.
         Ok(draft.finish().into_iter().chain(events).collect())
     })
 }
 
-/// Returns a trial that only waits until the stack runs.
+/// Returns the deployment that `step` can apply to. `phase` is that of the stack's trial.
+fn find_deployment_for_step<'a>(
+    stack: &'a SourceStack,
+    phase: TrialPhase,
+    step: &DeploymentStep,
+) -> Option<&'a Arc<Deployment>> {
+    match step {
+        // The other phases end only with `Conclude`.
+        DeploymentStep::Succeed | DeploymentStep::Fail { .. } if phase != TrialPhase::Applied => None,
+        DeploymentStep::Succeed | DeploymentStep::Fail { .. } | DeploymentStep::Conclude { .. } => {
+            stack.find_in_state(DeploymentState::Deploying)
+        }
+        // All other steps begin in the state `Preparing`.
+        _ => stack.find_preparation(),
+    }
+}
+
+/// Returns a trial without a fallback, which only waits until the stack runs.
 fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
     Trial { since: state.now(), fallback: None, earlier_services: None, phase }
 }
 
-/// Returns the last state of a deployment with its message. `failure` is the reason of its rollback, if it
-/// has one.
+/// Returns the final state and message of a deployment whose trial ends in `phase`. In the phase
+/// `RollingBack`, `failure` is the reason for the rollback. `outage` is the reason why the stack does not
+/// run, if it does not.
 fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) -> (DeploymentState, String) {
     match (phase, outage) {
         (TrialPhase::Applied, None) => (DeploymentState::Deployed, String::new()),
@@ -232,11 +259,12 @@ fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state
     *deployment = Deployment { commit, state, changes, fingerprint, builds, ..std::mem::take(deployment) };
 }
 
-fn refuse_late(name: &str) -> Rejection {
+fn refuse_outdated(name: &str) -> Rejection {
     Rejection::Conflict(format!("the deployment of stack {name} has changed in the meantime"))
 }
 
-/// Returns the events that apply a commit, and keeps what the stack can return to.
+/// Returns the events of `command`, which applies a commit to the stack `name`. Stores the trial, with its
+/// fallback, and the resulting services in the draft.
 fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: &Command) -> EventsResult {
     let state = draft.state;
     if !matches!(command, Command::ApplyStack { spec, .. } if spec.name == name) {
@@ -255,10 +283,13 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     };
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);
-    // The command must delete no content that the fallback needs.
+    // The events are derived from a state that already has the trial, so that they delete no secret or config
+    // that the fallback needs.
     let mut after = state.with_source(draft.source.clone());
     let events = derive_events(&after, command)?;
-    events.iter().for_each(|event| apply(&mut after, event));
+    for event in &events {
+        apply(&mut after, event);
+    }
     let services: ServiceSpecs = after
         .services_of(name)
         .map(|service| (service.name.service.to_string(), service.spec.clone()))
@@ -271,7 +302,8 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
 
 /// Returns a new trial, with the present stack as its fallback.
 fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
-    // The unchanged remains of a failed commit are no useful fallback.
+    // The source has applied a commit (`services`), that commit has failed (no `running`), and nobody has
+    // repaired the stack by hand. Such a stack is no useful fallback.
     let is_broken = stack.running.is_none()
         && stack.services.is_some()
         && list_changes_by_hand(state, name, stack).is_empty();
@@ -289,8 +321,13 @@ fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
     }
 }
 
-/// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on,
-/// the deployment then lasts until the stack runs again.
+/// Ends the trial of a commit that does not work, and returns the events of the rollback, if there is one.
+/// `returns_from` is `Some` if the leader wants a rollback, and holds the version that the stack must still
+/// have.
+///
+/// * With a rollback, `deployment` stays `Deploying` until the stack runs again. Below feature level 7, it is
+///   `RolledBack` at once.
+/// * If no rollback is wanted, there is no fallback, or the fallback is rejected, `deployment` is `Failed`.
 fn end_failed_trial(
     draft: &mut Draft<'_>,
     name: &str,
@@ -299,7 +336,7 @@ fn end_failed_trial(
 ) -> EventsResult {
     let state = draft.state;
     if returns_from.is_some() && returns_from != state.stack(name).map(|stack| stack.version) {
-        return Err(refuse_late(name));
+        return Err(refuse_outdated(name));
     }
     let stack = draft.edit_stack(name);
     if let Some(Trial { fallback: Some(fallback), earlier_services, .. }) = stack.trial.take()

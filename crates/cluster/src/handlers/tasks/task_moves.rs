@@ -37,7 +37,15 @@ struct RunningTask<'a> {
     node: &'a Node,
 }
 
-/// Starts the move of a task and its volumes.
+/// Result of placing a task on its new node.
+struct Placement {
+    /// Events that prepare the node, such as the assignment of its subnets.
+    events: Vec<Event>,
+    /// Devices and namespaces of other tasks that the task gets there.
+    allocation: Option<Arc<Allocation>>,
+}
+
+/// Starts the live move of a task and its volumes. They share one `number`, which identifies the move.
 pub(crate) fn start(id: TaskId, to: NodeId) -> Handler<'static> {
     let check = move |user: User| user.check_task(Action::Deploy, id);
     let audit = move |state: &State| {
@@ -50,20 +58,27 @@ pub(crate) fn start(id: TaskId, to: NodeId) -> Handler<'static> {
         running.check_memory_can_move()?;
         let number = state.next_id();
         let volumes = running.list_own_volumes(to)?;
-        let moved: Vec<Event> =
+        // The placement is checked as if the volumes were on the new node already. These events are not
+        // stored.
+        let volumes_arrived: Vec<Event> =
             volumes.iter().map(|name| Event::VolumePlaced { name: name.clone(), node: to.id }).collect();
-        // The new node needs its subnets before it can restore the container.
-        let (mut events, _) = running.place(&state.with_events(&moved), to)?;
-        let moving = TaskMove { number, to: to.id, addresses: running.list_portable_addresses() };
-        events.push(Event::TaskMoving { id, moving: Some(Arc::new(moving)) });
-        let moving = Some(VolumeMove { number, from: running.node.id, to: to.id });
-        events.extend(volumes.into_iter().map(|name| Event::VolumeMoving { name, moving }));
+        // The events of the placement are stored now, because the new node needs its subnets before it can
+        // restore the container.
+        let mut events = running.place(&state.with_events(&volumes_arrived), to)?.events;
+        let task_move = TaskMove { number, to: to.id, addresses: running.list_portable_addresses() };
+        events.push(Event::TaskMoving { id, moving: Some(Arc::new(task_move)) });
+        let volume_move = VolumeMove { number, from: running.node.id, to: to.id };
+        events
+            .extend(volumes.into_iter().map(|name| Event::VolumeMoving { name, moving: Some(volume_move) }));
         Ok(events)
     })
 }
 
-/// Ends the move with this `number`. A complete move is rejected if the task or the new node has changed so
-/// that it is no longer possible. An incomplete one also ends for the volumes of a task that was deleted.
+/// Ends the move with this `number`.
+///
+/// * If `complete` is true, the task and its volumes now belong to the new node. This is rejected if the task
+///   no longer runs, or no longer fits there.
+/// * Otherwise they stay on the old node. The move of the volumes ends even if the task was deleted.
 pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static> {
     Rules::for_controllers(Level::FIFTH).with_effects(move |state| {
         let moving =
@@ -74,7 +89,8 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
         for volume in volumes {
             volume_events.extend(volume_moves::finish(&volume.name, number, complete).derive_events(state)?);
         }
-        // The task comes first: a node deletes no volume of a task that it still has.
+        // The task's events precede those of the volumes, because a node does not delete a volume of a task
+        // that it still has.
         let mut events = match (moving, complete) {
             (None, true) => return Err(Rejection::Conflict("the move has already ended".to_owned())),
             (None, false) => Vec::new(),
@@ -82,8 +98,8 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
             (Some(moving), true) => {
                 let running = RunningTask::find(state, id)?;
                 let to = find_node(state, moving.to)?;
-                // Other tasks may have taken the room meanwhile.
-                let (mut events, _) = running.place(&state.with_events(&volume_events), to)?;
+                // Other tasks may have taken the capacity meanwhile, so the placement is checked again.
+                let mut events = running.place(&state.with_events(&volume_events), to)?.events;
                 events.push(Event::TaskMoved { id, node: to.id });
                 events
             }
@@ -114,15 +130,15 @@ pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
         // The placement is checked as if the task were stopped already, because a wanted task ties its CSI
         // volumes to its node.
         let stop = Event::TaskDesired { id, desired: DesiredState::Shutdown };
-        let (placement, allocation) = running.place(&state.with_events(std::slice::from_ref(&stop)), to)?;
+        let placement = running.place(&state.with_events(std::slice::from_ref(&stop)), to)?;
         let successor = TaskId(state.next_id());
         let desired = DesiredState::Ready;
         let mut events = vec![
             stop,
             Event::TaskCreated { id: successor, service, slot, template_version, desired, hold_until: None },
         ];
-        events.extend(placement);
-        events.push(Event::TaskPlaced { id: successor, node, allocation });
+        events.extend(placement.events);
+        events.push(Event::TaskPlaced { id: successor, node, allocation: placement.allocation });
         Ok(events)
     })
 }
@@ -133,9 +149,10 @@ impl<'a> RunningTask<'a> {
         let task = state.task(id).ok_or_else(missing)?;
         let service = state.service(task.service).ok_or_else(missing)?;
         let template = state.template_of(task).ok_or_else(missing)?;
-        let has_program =
+        // Only a standalone container has this status. Its task stays `Running` while its process is stopped.
+        let has_process =
             task.status.container.as_ref().is_none_or(|container| container.phase == ContainerPhase::Running);
-        let is_running = task.is_wanted() && task.status.state == TaskState::Running && has_program;
+        let is_running = task.is_wanted() && task.status.state == TaskState::Running && has_process;
         match task.node.and_then(|node| state.node(node)) {
             Some(node) if is_running && !service.removing => {
                 Ok(RunningTask { state, task, service, template, node })
@@ -148,7 +165,7 @@ impl<'a> RunningTask<'a> {
         Rejection::Precondition(format!("task {} {reason}", self.state.task_name(self.task)))
     }
 
-    /// Makes the checks that do not depend on whether the memory moves too.
+    /// Rejects a task that can go to `to` neither by a live move nor by a restart.
     fn check_can_leave(&self, to: &Node) -> Result<(), Rejection> {
         let reason = if let Some(moving) = &self.task.moving {
             format!("is being moved to {}", self.state.node_name(moving.to))
@@ -164,13 +181,14 @@ impl<'a> RunningTask<'a> {
         Err(self.reject(&reason))
     }
 
+    /// Rejects a task that cannot be checkpointed now, or whose checkpoint would not work on another node.
     fn check_memory_can_move(&self) -> Result<(), Rejection> {
         let state = self.state;
         let container = &self.template.container;
         let is_cni = |name: &&str| {
             state.network(name).is_some_and(|network| network.spec.driver == NetworkDriver::Cni)
         };
-        let is_owner = |other: &Arc<Task>| {
+        let uses_namespaces_of_task = |other: &Arc<Task>| {
             let mut owners =
                 other.allocation.iter().flat_map(|allocation| allocation.namespace_owners.values());
             owners.any(|owner| *owner == self.task.id)
@@ -187,7 +205,7 @@ impl<'a> RunningTask<'a> {
         } else if let Some(name) = self.task.network_names(container).find(is_cni) {
             format!("it is in the CNI network {name}")
         } else if let Some(user) =
-            load.tasks.iter().filter_map(|id| state.task(*id)).find(|other| is_owner(other))
+            load.tasks.iter().filter_map(|id| state.task(*id)).find(|other| uses_namespaces_of_task(other))
         {
             format!("{} uses its namespaces", state.task_name(user))
         } else {
@@ -214,40 +232,43 @@ impl<'a> RunningTask<'a> {
         Ok(names)
     }
 
-    /// Checks that the task can run on `to` in `state`. Returns the events for its networks there, and its
-    /// allocation.
-    fn place(&self, state: &State, to: &Node) -> Result<(Vec<Event>, Option<Arc<Allocation>>), Rejection> {
-        // The task may have joined and left networks since it was created.
+    /// Checks that the task can run on `to` in `state`, and returns its placement there.
+    fn place(&self, state: &State, to: &Node) -> Result<Placement, Rejection> {
+        // The task may have joined (`Some`) and left (`None`) networks since it was created, so a copy of its
+        // template gets the present networks.
         let mut template = self.template.clone();
         for (name, aliases) in &self.task.connections {
-            match aliases {
-                Some(_) => drop(template.container.networks.entry(name.to_string()).or_default()),
-                None => drop(template.container.networks.remove(&**name)),
+            if aliases.is_some() {
+                template.container.networks.entry(name.to_string()).or_default();
+            } else {
+                template.container.networks.remove(&**name);
             }
         }
         let candidate = Candidate { template: &template, service: self.task.service, slot: self.task.slot };
         let mut locations = Locations::new(state);
         let allocation = compute_allocation(candidate, to, &state.load(to.id), &locations)
             .map_err(|reason| self.reject(&format!("cannot run on {}: {reason}", to.name)))?;
-        Ok((locations.add_placement(candidate, to.id), allocation))
+        Ok(Placement { events: locations.add_placement(candidate, to.id), allocation })
     }
 
-    /// Returns the task's addresses in networks that span nodes. An agent may report any address, so only
-    /// those count that belong to the task.
+    /// Returns the addresses that move with the task: those in overlay networks, each with the network's
+    /// VXLAN id (`vni`). An agent could report any address, so addresses that cannot belong to the task are
+    /// left out.
     fn list_portable_addresses(&self) -> Vec<(u32, Ipv4Addr)> {
         let networks =
             self.task.network_names(&self.template.container).filter_map(|name| self.state.network(name));
         let addresses =
             networks.filter(|network| network.spec.driver == NetworkDriver::Overlay).filter_map(|network| {
-                let found = self.task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
-                self.state.is_address_of(self.task, network, found.1).then_some(*found)
+                let &(vni, address) =
+                    self.task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
+                self.state.is_address_of(self.task, network, address).then_some((vni, address))
             });
         addresses.collect()
     }
 }
 
-/// Returns the source of a bind mount with data that the container may change. Another node would show it
-/// other files.
+/// Returns the source of a bind mount with data that the container may change. On another node, the same path
+/// would have other files.
 fn find_writable_bind_mount(container: &ContainerSpec) -> Option<&str> {
     container.mounts.iter().find_map(|mount| match &mount.kind {
         MountKind::Bind { source, .. } if mount.holds_writable_data() => Some(source.as_str()),

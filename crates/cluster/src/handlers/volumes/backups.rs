@@ -11,6 +11,8 @@ use crate::{
     state::{Rejection, State},
 };
 
+/// Records the result of a backup of the volume `name`. `due` is its scheduled time, or `None` if a user has
+/// started it. `repository` is the location that has received the backup, and may be empty.
 pub(crate) fn record<'a>(
     name: &'a str,
     due: Option<Timestamp>,
@@ -29,6 +31,7 @@ pub(crate) fn record<'a>(
     })
 }
 
+/// Records the result of a repository's check for each of the volumes `names` that still exists.
 pub(crate) fn record_check<'a>(names: &'a [String], check: &'a RepositoryCheck) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let volumes = names.iter().filter_map(|name| state.volume(name));
@@ -46,7 +49,8 @@ pub(crate) fn pause(state: &State, volume: &Volume) -> Option<Event> {
         .then(|| Event::BackupsPaused { name: volume.name.clone(), paused: true })
 }
 
-/// Rejects settings with which the volume `name` of a stack would get no backups.
+/// Rejects the backup policy that the stack `spec` declares for the volume `name`, if the volume belongs to
+/// another stack, or if the policy's repository or one of its secrets is missing.
 pub(super) fn check_policy(
     state: &State,
     spec: &StackSpec,
@@ -66,12 +70,13 @@ pub(super) fn check_policy(
              ({SET_REPOSITORY_COMMAND})"
         )));
     }
-    let exists = |secret: &String| {
+    // The stack must declare the secret. It creates the secret itself, unless the secret is external.
+    let is_available = |secret: &String| {
         spec.secrets
             .get(secret)
             .is_some_and(|file| !file.external || state.file(FileKind::Secret, secret).is_some())
     };
-    match policy.secrets.values().find(|secret| !exists(secret)) {
+    match policy.secrets.values().find(|secret| !is_available(secret)) {
         None => Ok(()),
         Some(secret) => Err(Rejection::Precondition(format!(
             "the backups of volume {name} need secret {secret}, which does not exist; to create it: wharf secret \

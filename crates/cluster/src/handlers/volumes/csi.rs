@@ -13,7 +13,10 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
+/// Replaces the CSI record of the volume `name` with `changed`, and increments its revision.
 pub(crate) fn update<'a>(name: &'a str, changed: &'a CsiVolume) -> Handler<'a> {
+    // Only controllers of feature level 6 can read `fs_type`, so the command needs that level if any handle
+    // has one.
     let objects = changed.copies.values().map(|copy| &copy.object).chain([&changed.storage]);
     let mut handles = objects.filter_map(|object| object.handle.as_ref());
     let level = if handles.all(|handle| handle.fs_type.is_empty()) { Level::FIFTH } else { Level::SIXTH };
@@ -32,15 +35,16 @@ pub(crate) fn update<'a>(name: &'a str, changed: &'a CsiVolume) -> Handler<'a> {
 /// Deletes the record of a volume that its driver has deleted.
 pub(crate) fn forget<'a>(name: &'a str, identity: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
-        let volume = state.volume(name).filter(|volume| volume.removing);
-        let volume = volume.filter(|volume| volume.csi.as_ref().is_some_and(|csi| csi.identity == identity));
-        volume.map(|volume| derive_deletion(state, volume)).unwrap_or_default()
+        let Some(volume) = state.volume(name) else { return Vec::new() };
+        // A later volume of the same name has another identity.
+        let has_identity = volume.csi.as_ref().is_some_and(|csi| csi.identity == identity);
+        if volume.removing && has_identity { derive_deletion(state, volume) } else { Vec::new() }
     })
 }
 
-/// Starts the removal of a volume. `force` deletes the record of a volume whose removal has begun before. The
-/// first request never does, because Docker's clients always use force, and the data would stay in the
-/// driver.
+/// Returns the events that start the removal of a volume. With `force`, a repeated request deletes the record
+/// without waiting for the driver. The first request ignores `force`, because Docker's clients always set it,
+/// and the data would then stay in the driver.
 pub(super) fn remove(state: &State, volume: &Volume, force: bool) -> Vec<Event> {
     match (volume.removing, force) {
         (false, _) => vec![Event::VolumeRemoving { name: volume.name.clone() }],
@@ -53,14 +57,14 @@ pub(super) fn remove(state: &State, volume: &Volume, force: bool) -> Vec<Event> 
 /// this volume.
 fn derive_deletion(state: &State, volume: &Volume) -> Vec<Event> {
     let kind = FileKind::Secret;
-    let is_own =
+    let is_used_by_volume =
         |name: &str| volume.spec.csi.iter().any(|spec| spec.secrets.values().any(|used| used == name));
     let unused = state.files().filter(|file| {
-        if file.kind != kind || !is_own(&file.name) {
+        if file.kind != kind || !is_used_by_volume(&file.name) {
             return false;
         }
-        let has_lost_stack = file.stack.as_ref().is_some_and(|stack| state.stack(stack).is_none());
-        has_lost_stack
+        let is_stack_removed = file.stack.as_ref().is_some_and(|stack| state.stack(stack).is_none());
+        is_stack_removed
             && state.csi_volumes_with_secret(&file.name).all(|other| other.name == volume.name)
             && state.services_using_file(kind, &file.name).is_empty()
     });
@@ -85,27 +89,30 @@ pub(super) fn check_declaration(
         return reject(format!("needs secret {secret}; to create it: wharf secret create {secret} FILE"));
     }
     let Some(volume) = state.volume(name) else { return Ok(()) };
-    let is_in_use = match &volume.csi {
-        // Tasks would wait for the end of the removal, and then get an empty directory.
+    let is_created = match &volume.csi {
+        // If the stack were accepted, its tasks would wait for the end of the removal, and then get an empty
+        // directory.
         Some(_) if volume.removing => {
             return reject(format!("is still being removed; for the reason: wharf volume inspect {name}"));
         }
         Some(csi) => csi.storage.handle.is_some(),
         None => !volume.nodes.is_empty(),
     };
-    // Only the secrets and the options of snapshots can change once the volume exists.
-    let select_fixed = |spec: &VolumeSpec| CsiSpec {
+    // Once the volume exists, only the secrets and the options of snapshots can change. The other settings
+    // are compared.
+    let fixed_settings_of = |spec: &VolumeSpec| CsiSpec {
         secrets: BTreeMap::new(),
         snapshot_options: BTreeMap::new(),
         ..spec.csi.as_deref().cloned().unwrap_or_default()
     };
-    let old = select_fixed(&volume.spec);
-    let new = select_fixed(wanted);
-    // A record is for either a new or an existing volume of the driver, even before the driver has answered.
+    let old = fixed_settings_of(&volume.spec);
+    let new = fixed_settings_of(wanted);
+    // `existing_id` names storage that the driver already has. The choice between such storage and new
+    // storage is fixed as soon as the volume has a CSI record, even before the driver has answered.
     let changes_id = volume.csi.is_some() && old.existing_id != new.existing_id;
-    let leaves_plugin = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
-    let changes_used_volume = is_in_use && (old != new || leaves_plugin);
-    if !wanted.external && (changes_id || changes_used_volume) {
+    let becomes_csi_volume = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
+    let changes_created_volume = is_created && (old != new || becomes_csi_volume);
+    if !wanted.external && (changes_id || changes_created_volume) {
         return reject(format!(
             "exists with another x-cluster-spec: choose another name, or delete it with its data (wharf volume rm {name})"
         ));

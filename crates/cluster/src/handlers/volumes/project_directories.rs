@@ -21,21 +21,28 @@ impl State {
     }
 }
 
-/// Returns whether a directory gets the node that has reported its data. A node reports it once a container
-/// has written to it.
+/// Returns whether the volume of a relative path is assigned to `node`, which has reported data of it. A node
+/// reports such a volume once a container has written to it.
+///
+/// A volume that only global services use (`PerNode`) is assigned to each such node. Any other one is
+/// assigned only to the first node with data. Returns false for moving volumes, and for volumes of other
+/// kinds.
 pub(super) fn follows_data(state: &State, volume: &Volume, node: NodeId) -> bool {
-    let is_first = || {
+    let is_first_with_data = || {
         volume.nodes.is_empty() && state.nodes_with_volume_data(&volume.name).all(|other| other.id == node)
     };
     volume.moving.is_none()
-        && volume.find_binding().is_some_and(|binding| binding == Binding::PerNode || is_first())
+        && volume.find_binding().is_some_and(|binding| binding == Binding::PerNode || is_first_with_data())
 }
 
-/// Records all conflicts of a node.
+/// Replaces the recorded conflicts of a node. `conflicts` has the paths of the files, by the name of their
+/// volume.
 pub(crate) fn report_conflicts(node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> Handler<'_> {
     Rules::for_controllers(Level::SEVENTH).with_events(move |state| derive_conflicts(state, node, conflicts))
 }
 
+/// Returns one event for each volume whose conflicts differ from the recorded ones. An empty list of paths
+/// means that the conflicts are resolved.
 fn derive_conflicts(state: &State, node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> Vec<Event> {
     let Some(stored) = state.node(node).map(|node| &node.volumes.conflicts) else { return Vec::new() };
     let reported = conflicts.iter().filter(|(name, paths)| !paths.is_empty() && state.volume(name).is_some());

@@ -1,17 +1,20 @@
 //! Commands about the standbys of volumes. [`crate::standby::Planner`] decides on them.
 //!
 //! The *writer* is the node with a volume's data, and regularly sends snapshots to the *standby* node.
-//! Volumes that have to fail over together form a *unit*, and all have the same `Standby` record. A unit is
-//! in one of three phases:
+//! Volumes that have to fail over together form a *unit*, and all have the same `Standby` record. The
+//! record's *order* tells the nodes their roles: it names the unit, the writer, the standby and one of three
+//! phases.
 //!
 //! ```text
-//!  Steady -- HandOver --> Handover (planned, loses nothing) ---+-- Promote --> Steady, with the standby as
-//!  writer
-//!         -- TakeOver --> Takeover (failover, may lose data) --+-- Resume ---> Steady, with the same writer
+//!  Steady -- HandOver --> Handover (planned, loses nothing)
+//!  Steady -- TakeOver --> Takeover (failover, may lose data)
+//!
+//!  Handover or Takeover -- Promote --> Steady, with the standby as the writer
+//!  Handover or Takeover -- Resume ---> Steady, with the same writer
 //! ```
 //!
-//! A new writer or standby begins a new *epoch*. Each new phase or epoch gets a new `version`, and a step
-//! that was decided for an older version is rejected.
+//! A new writer, standby or volume begins a new *epoch*, in which the standby needs a new complete copy. Each
+//! new phase or epoch gets a new `version`, and a step that was decided for an older version is rejected.
 
 use super::{find_volume, volume_data::check_not_busy, volume_holds::find_tasks_to_stop};
 use crate::{
@@ -71,28 +74,30 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
             return Err(create_conflict());
         }
     }
-    // A writer creates the volumes that it lacks, and after a recovery only its report shows that it has
-    // them.
+    // A writer creates an empty volume if it has no data of it. So it must be connected, and must have
+    // reported its volumes if the cluster was restored from a backup.
     let node = find_node(state, writer)?;
     if node.status.state != NodeState::Ready || node.volumes.awaits_report {
         return Err(create_conflict());
     }
-    let continued =
+    let existing_unit =
         volumes.iter().find_map(|volume| state.find_standby_unit(&volume.standby.as_ref()?.order.unit));
-    let (unit, standby) = match &continued {
+    let (unit, standby) = match &existing_unit {
         Some(existing) => (existing.record.order.unit.clone(), existing.record.order.standby),
-        // The time keeps the id apart from the ids that a node has from another cluster.
+        // A new unit has no standby yet. Its id contains the time, so that it differs from the ids that a
+        // node has kept from another cluster.
         None => (format!("{}-{}", state.next_id(), state.now().0).into(), None),
     };
-    // Volumes that are about to leave the unit need the same record until then.
-    volumes.extend(
-        continued.into_iter().flat_map(|unit| unit.volumes).filter(|volume| !names.contains(&volume.name)),
-    );
+    // The unit's other volumes are about to leave it, and need the same record until then.
+    if let Some(existing) = existing_unit {
+        volumes.extend(existing.volumes.into_iter().filter(|volume| !names.contains(&volume.name)));
+    }
     let order = StandbyOrder { unit, writer, standby, ..StandbyOrder::default() };
     Ok(record_all(&volumes, begin_epoch(state, order, &Standby::default())))
 }
 
-/// Returns the record of a new epoch with the nodes of `order`.
+/// Returns the record of a new epoch with the nodes of `order`. Of the `previous` record, it keeps only
+/// whether the volumes were ever copied.
 fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standby {
     Standby {
         order: StandbyOrder {
@@ -112,6 +117,7 @@ fn begin_phase(state: &State, record: &Standby, phase: StandbyPhase) -> Standby 
     Standby { order, since: state.now(), is_forced: false, ..record.clone() }
 }
 
+/// Returns the events that give all `volumes` the same record.
 fn record_all(volumes: &[&Volume], record: Standby) -> Vec<Event> {
     let standby = Some(Arc::new(record));
     volumes
@@ -125,10 +131,11 @@ fn refuse(unit: &Unit<'_>, obstacle: &Obstacle) -> Rejection {
     Rejection::Precondition(format!("volume {name} cannot change to its standby: {}", obstacle.0))
 }
 
+/// Returns the events of `step`, or a conflict if the unit's phase does not allow the step.
 fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult {
     let record = unit.record;
     let order = &unit.record.order;
-    let next = match (step, order.phase) {
+    let new_record = match (step, order.phase) {
         (StandbyStep::Choose(node), StandbyPhase::Steady) if *node != order.writer => {
             let standby = Some(find_node(state, *node)?.id);
             begin_epoch(state, StandbyOrder { standby, ..order.clone() }, record)
@@ -153,14 +160,15 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
         }
         _ => return Err(create_conflict()),
     };
-    Ok(record_all(&unit.volumes, next))
+    Ok(record_all(&unit.volumes, new_record))
 }
 
-/// Makes the standby the writer of all volumes of a unit, and stops their tasks, so that they start again
-/// there.
+/// Makes the standby the writer of all volumes of a unit, and stops their tasks, so that they start again on
+/// the new writer. For a takeover, the volumes' history records the time of the last copy (`copied`) and the
+/// span of writes that may be lost (`loss`).
 fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> EventsResult {
     let order = &unit.record.order;
-    let from = unit.record.order.writer;
+    let from = order.writer;
     let to = unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
     let is_handover = order.phase == StandbyPhase::Handover;
     let mut events = Vec::new();
@@ -176,7 +184,8 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
             snapshot: name_kept_snapshot(order.epoch),
         });
         events.extend([
-            // Otherwise the next event would abandon the copies of the unit.
+            // The record is cleared first, and set again below. If a volume in a unit left its writer, the
+            // unit's copies would be marked as abandoned.
             Event::StandbyChanged { name: name(), standby: None },
             Event::VolumeUnplaced { name: name(), node: from },
             Event::VolumePlaced { name: name(), node: to.id },
@@ -184,9 +193,10 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
         ]);
         tasks.extend(find_tasks_to_stop(state, &volume.name));
     }
-    // After a handover, the previous writer has the same data, so the next round is small.
-    let next = StandbyOrder { writer: to.id, standby: is_handover.then_some(from), ..order.clone() };
-    events.extend(record_all(&unit.volumes, begin_epoch(state, next, unit.record)));
+    // After a handover, the previous writer has the same data. It becomes the standby, so the next copy is
+    // small.
+    let new_order = StandbyOrder { writer: to.id, standby: is_handover.then_some(from), ..order.clone() };
+    events.extend(record_all(&unit.volumes, begin_epoch(state, new_order, unit.record)));
     events.extend(tasks.into_iter().map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
     Ok(events)
 }
@@ -195,12 +205,12 @@ fn find_unit<'a>(state: &'a State, volume: &Volume) -> Option<Unit<'a>> {
     state.find_standby_unit(&volume.standby.as_ref()?.order.unit)
 }
 
-/// Returns the effects of a user's request to move a volume, if it is in a unit. All its volumes move, and
-/// only to their standby.
+/// Handles a user's request to move a volume to the node `to`. Returns `None` if the volume is in no unit,
+/// and so needs an ordinary move. A unit moves as a whole, by a handover, and only to its standby.
 pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)?;
     let order = &unit.record.order;
-    // A drain asks for each volume of the unit.
+    // A drain requests the move of each volume of the unit, so a move that has begun or ended is no error.
     if order.writer == to || (order.standby == Some(to) && order.phase == StandbyPhase::Handover) {
         return Some(Ok(Vec::new()));
     }
@@ -214,8 +224,8 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
     Some(take_step(state, &unit, &StandbyStep::HandOver))
 }
 
-/// Returns the effects of a user's choice of a node for a volume, if that is its standby and has a copy: a
-/// takeover with any loss.
+/// Handles a user's choice of `node` for a volume: begins a takeover that accepts any loss of data. Returns
+/// `None` unless `node` is the volume's standby and has a complete copy.
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
@@ -234,9 +244,9 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
 /// Rejects the choice of a third node for a volume while its standby has a copy that could take over.
 pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let record = volume.standby.as_ref().filter(|record| record.has_copy);
-    let Some(standby) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
+    let Some(node) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
     let name = &volume.name;
-    let standby = &standby.name;
+    let standby = &node.name;
     Err(Rejection::Precondition(format!(
         "the standby {standby} has a copy of volume {name}; use that copy first: wharf volume use {name} \
          --node {standby}; if that node is lost: wharf node rm {standby}"

@@ -1,20 +1,23 @@
 //! Reconciles the records of volumes with the data that nodes actually have.
 //!
-//! Agents report the volumes that they have data of (`held`). The two can differ: a node may have data of an
-//! unknown volume, or a stale copy of a volume that is on another node now. After the cluster was restored
-//! from a backup, the records are outdated, and each node is marked with `awaits_report` until it has
-//! reported.
+//! Agents report the volumes that they have data of (`held`). Records and data can differ: a node may have
+//! data of an unknown volume, or a stale copy of a volume that is on another node now. After the cluster was
+//! restored from a backup, the records are outdated, and each node is marked with `awaits_report` until it
+//! has reported.
+//!
+//! A volume with a standby is copied from its *writer*, the node whose tasks use it, to a second node. After
+//! a failover, that node is the writer. A restored state may not know of the failover.
 //!
 //! The commands here record the reports, delete stale copies, and let a user choose the node whose data is
 //! used.
 
-use super::{backups, find_volume, project_directories};
+use super::{backups, find_volume, project_directories, standbys};
 use crate::{
     access::{Subject, User},
     event::Event,
     handlers::{
         nodes::find_node,
-        rules::{Handler, Rules},
+        rules::{EventsResult, Handler, Rules},
         volumes,
     },
     ids::NodeId,
@@ -47,7 +50,14 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
     events
 }
 
-/// Records unknown volumes, and assigns volumes to the node if its data is the data to use or to delete.
+/// Returns the events for the volumes that `node` has data of. An unknown volume gets a record, as `found`. A
+/// known volume is assigned to the node in three cases:
+///
+/// * All nodes of the volume have left the cluster, and no other node has data of it.
+/// * The volume is being removed, so this node has to delete its data too.
+/// * The volume holds a directory of a Compose project, and belongs to the node that has written to it.
+///
+/// In all other cases, the node's data remains an unused copy.
 fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
     let id = node.id;
     let mut events = Vec::new();
@@ -56,22 +66,24 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
             events.push(Event::VolumeFound { name: name.clone(), node: id });
             continue;
         };
-        // The node's data has nothing to do with a CSI volume of the same name.
+        // Nothing changes if the volume is on this node already. A CSI volume has its data in the driver, so
+        // the node's data under the same name is unrelated.
         if volume.nodes.contains_key(&id) || volume.csi.is_some() {
             continue;
         }
-        // This node may be a former writer, whose successor has not reported yet.
+        // After a restore, a node that has not reported yet may be the latest writer. This node's data may
+        // then be outdated, so the volume is not assigned.
         if !volume.removing && state.list_possible_writers(volume).iter().any(|other| other.id != id) {
             continue;
         }
         // The volume's node has left, and probably joined again under a new id.
-        let is_back = state.is_volume_lost(volume) && state.nodes_with_volume_data(name).next().is_none();
-        if is_back {
+        let has_node_rejoined =
+            state.is_volume_lost(volume) && state.nodes_with_volume_data(name).next().is_none();
+        if has_node_rejoined {
             let old_ids = volume.nodes.keys();
             events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));
         }
-        // All nodes of a volume that is being removed delete its data, so this node is added too.
-        if is_back || volume.removing || project_directories::follows_data(state, volume, id) {
+        if has_node_rejoined || volume.removing || project_directories::follows_data(state, volume, id) {
             events.push(Event::VolumePlaced { name: name.clone(), node: id });
         }
     }
@@ -84,26 +96,25 @@ fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>
     let last_report = node.volumes.held.as_deref();
     let mut events = Vec::new();
     for name in last_report.into_iter().flatten().filter(|name| !held.contains(*name)) {
-        // The data was deleted on the node, so the next task starts with an empty volume.
-        let emptied =
-            state.volume(name).filter(|volume| volume.nodes.contains_key(&id) && !node.volumes.awaits_report);
-        events.extend(emptied.and_then(|volume| backups::pause(state, volume)));
-        // A volume that is known only from reports is deleted when no node has data of it.
-        let is_elsewhere = || state.nodes_with_volume_data(name).any(|node| node.id != id);
-        let is_unused = |volume: &&Arc<Volume>| volume.found && volume.nodes.is_empty();
-        if state.volume(name).filter(is_unused).is_some()
-            && !is_elsewhere()
-            && state.services_using_volume(name).is_empty()
-        {
+        let Some(volume) = state.volume(name) else { continue };
+        // The data was deleted on the volume's node, so the next task starts with an empty volume, whose
+        // backups must not replace the good ones. After a restore, `handle_missing_volumes` covers this case.
+        if volume.nodes.contains_key(&id) && !node.volumes.awaits_report {
+            events.extend(backups::pause(state, volume));
+        }
+        // An unused volume that is known only from reports is deleted when no node has data of it.
+        let is_only_reported = volume.found && volume.nodes.is_empty();
+        let has_data_elsewhere = || state.nodes_with_volume_data(name).any(|other| other.id != id);
+        if is_only_reported && !has_data_elsewhere() && state.services_using_volume(name).is_empty() {
             events.push(Event::VolumeRemoved { name: name.clone() });
         }
     }
     events
 }
 
-/// Handles volumes that are missing on their node after a restore. They were moved after the restored state
-/// was written, and so were their tasks. The tasks that the state still has there are stopped, because they
-/// would start with empty volumes.
+/// Handles a node's first report after a restore. If the state has a volume on the node but the node has no
+/// data of it, the volume was moved after the backup was made, and so were its tasks. The volume leaves the
+/// node. The tasks that the state still has there are stopped, because they would start with an empty volume.
 fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
     let on_node = state.volumes().filter(|volume| volume.nodes.contains_key(&id) && !volume.removing);
     // The data of a volume with mount options or a plugin is elsewhere, so it is not missing.
@@ -121,7 +132,7 @@ fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) 
     events
 }
 
-/// Returns the events for the deletion of a node's data under the name of a volume that is on another node.
+/// Deletes the unused copy of the volume `name` on the node `id`.
 pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
@@ -156,7 +167,11 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
     })
 }
 
-/// Sets the node of a volume. Data on other nodes stays there.
+/// Makes `id` the node of the volume `name` (`wharf volume use`). No data is copied or deleted.
+///
+/// * An unknown volume is created on the node.
+/// * If the node is the volume's standby and has a complete copy, a failover begins.
+/// * Otherwise the volume is assigned to the node, and leaves its other nodes.
 pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
@@ -176,59 +191,70 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         let Some(volume) = state.volume(name) else {
             return volumes::create(name, &VolumeSpec::default(), Some(id)).derive_events(state);
         };
-        if let Some(result) = crate::handlers::volumes::standbys::force_takeover(state, volume, id) {
+        if let Some(result) = standbys::force_takeover(state, volume, id) {
             return result;
         }
         check_not_busy(state, volume)?;
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }
-        // In a restored state, tasks can be on a former writer of a volume with a standby. They wait for a
-        // lease and would never end, so they are stopped here. Any other task on another node prevents the
-        // change.
-        let is_recovered = volume.standby_history.expects_data;
-        let can_stop = |task: &Task| {
-            let home = task.node.and_then(|home| state.node(home));
-            is_recovered
-                && node.volumes.holds(name)
-                && home.is_some_and(|home| home.status.state == NodeState::Ready)
-        };
-        if !volume.nodes.contains_key(&id) {
-            crate::handlers::volumes::standbys::check_no_waiting_copy(state, volume)?;
-        }
-        let elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));
-        if let Some(task) = elsewhere().find(|task| !can_stop(task)) {
-            return Err(Rejection::Precondition(format!(
-                "task {} uses volume {name} on {}; to move the data: wharf volume move {name} --to {}",
-                state.task_name(task),
-                task.node.map_or_else(String::new, |node| state.node_name(node)),
-                node.name
-            )));
-        }
-        let other_nodes = volume.nodes.keys().filter(|other| **other != id);
-        let mut events: Vec<Event> =
-            other_nodes.map(|other| Event::VolumeUnplaced { name: volume.name.clone(), node: *other }).collect();
-        if !volume.nodes.contains_key(&id) || is_recovered {
-            events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
-        }
-        if !volume.nodes.contains_key(&id) {
-            events.extend(backups::pause(state, volume));
-        }
-        let wanted = elsewhere().filter(|task| task.is_wanted());
-        events.extend(wanted.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown }));
-        Ok(events)
+        reassign(state, volume, node)
     })
 }
 
-/// Lets the backups of a volume go on with the data on a node. A volume without a node in the cluster is
-/// assigned to this node.
+/// Returns the events that make `node` the only node of a volume.
+///
+/// Tasks that use the volume on another node normally prevent this. The exception is a volume with a standby
+/// after a restore: the state may have its tasks on a former writer. Those tasks wait for a lease and would
+/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume.
+fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
+    let name = &*volume.name;
+    let id = node.id;
+    let is_new_node = !volume.nodes.contains_key(&id);
+    if is_new_node {
+        standbys::check_no_waiting_copy(state, volume)?;
+    }
+    let lost_standby_in_restore = volume.standby_history.expects_data;
+    let can_stop = |task: &Task| {
+        let task_node = task.node.and_then(|task_node| state.node(task_node));
+        lost_standby_in_restore
+            && node.volumes.holds(name)
+            && task_node.is_some_and(|task_node| task_node.status.state == NodeState::Ready)
+    };
+    let tasks_elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));
+    if let Some(task) = tasks_elsewhere().find(|task| !can_stop(task)) {
+        return Err(Rejection::Precondition(format!(
+            "task {} uses volume {name} on {}; to move the data: wharf volume move {name} --to {}",
+            state.task_name(task),
+            task.node.map_or_else(String::new, |node| state.node_name(node)),
+            node.name
+        )));
+    }
+    let other_nodes = volume.nodes.keys().filter(|other| **other != id);
+    let mut events: Vec<Event> =
+        other_nodes.map(|other| Event::VolumeUnplaced { name: volume.name.clone(), node: *other }).collect();
+    // This event also clears `expects_data`, so it is needed even if the volume is on the node already.
+    if is_new_node || lost_standby_in_restore {
+        events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
+    }
+    // The new node may have other data or none, whose backups must not replace the good ones.
+    if is_new_node {
+        events.extend(backups::pause(state, volume));
+    }
+    let wanted = tasks_elsewhere().filter(|task| task.is_wanted());
+    events.extend(wanted.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown }));
+    Ok(events)
+}
+
+/// Declares that the node `id` has the right data of a volume, so that paused backups resume. If the volume
+/// has no node in the cluster, it is assigned to this node.
 pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let node = find_node(state, id)?;
         let mut events = Vec::new();
         if !volume.nodes.contains_key(&id) {
-            crate::handlers::volumes::standbys::check_no_waiting_copy(state, volume)?;
+            standbys::check_no_waiting_copy(state, volume)?;
             if let Some(other) = volume.nodes.keys().find_map(|other| state.node(*other)) {
                 return Err(Rejection::Precondition(format!(
                     "volume {name} is on {0}; if that node is lost: wharf node rm {0}; otherwise leave out --node",
@@ -250,16 +276,17 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
     })
 }
 
-/// Rejects a volume that is being removed, moved or held.
+/// Rejects a volume that is being removed or copied.
 pub(super) fn check_not_busy(state: &State, volume: &Volume) -> Result<(), Rejection> {
     if volume.removing {
         return Err(Rejection::Precondition(format!("volume {} is being removed", volume.name)));
     }
-    check_not_copied(state, volume)
+    check_not_being_copied(state, volume)
 }
 
-/// Rejects a volume that is being moved, held, or handed over to its standby.
-pub(super) fn check_not_copied(state: &State, volume: &Volume) -> Result<(), Rejection> {
+/// Rejects a volume that is being moved, handed over to its standby, or held (closed to tasks while its data
+/// is copied or restored).
+pub(super) fn check_not_being_copied(state: &State, volume: &Volume) -> Result<(), Rejection> {
     if volume.standby.as_ref().is_some_and(|standby| standby.order.phase == StandbyPhase::Handover) {
         return Err(Rejection::Precondition(format!(
             "volume {} is being handed over to its standby; try again later",

@@ -1,5 +1,6 @@
-//! Commands that keep tasks away from volumes while their data is copied or replaced. A new leader releases
-//! all volumes, because nobody continues the work on them.
+//! Commands that start and end a *hold*, which keeps tasks away from volumes while their data is copied or
+//! replaced. A new leader releases all holds, because nobody continues the work of the previous leader
+//! (`controller/src/leader/decide/dispatcher/node_updates.rs`).
 
 use super::{find_volume, volume_data::check_not_busy};
 use crate::{
@@ -12,7 +13,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Starts the hold of all volumes, or of none.
+/// Holds all volumes in `names`, or none of them, and stops their tasks. `number` identifies the hold for
+/// `release`.
 pub(crate) fn hold(names: &[String], number: u64) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_effects(move |state| {
         let mut events = Vec::new();
@@ -29,6 +31,7 @@ pub(crate) fn hold(names: &[String], number: u64) -> Handler<'_> {
     })
 }
 
+/// Ends the hold with this `number`, so that tasks can use its volumes again.
 pub(crate) fn release(number: u64) -> Handler<'static> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let held = state.volumes().filter(|volume| volume.hold == Some(number));

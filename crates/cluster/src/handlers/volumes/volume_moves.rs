@@ -1,6 +1,8 @@
-//! Commands that start and end the move of a volume to another node. The leader copies most data before, and
-//! the last changes in between (`controller/src/features/volume_jobs/moves.rs`). No task may use the volume
-//! during that time. The volume stays on its old node until the copy is complete and checked.
+//! Commands that start and end the move of a volume to another node.
+//!
+//! The leader copies most data before `start`, while tasks still run, and the last changes between `start`
+//! and `finish` (`controller/src/features/volume_jobs/moves.rs`). No task may use the volume between the two
+//! commands. The volume stays on its old node until the copy is complete and checked.
 
 use super::{
     find_volume,
@@ -31,6 +33,7 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let to = find_node(state, to)?;
+        // A volume with a standby (a node that keeps a copy for failover) moves by a handover to that node.
         if let Some(result) = crate::handlers::volumes::standbys::start_move(state, volume, to.id) {
             return result;
         }
@@ -41,6 +44,7 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
         check_users(state, volume, to)?;
         let moving = VolumeMove { number: state.next_id(), from: from.id, to: to.id };
         let mut events = Vec::new();
+        // The volume has no node yet, but `from` has reported data of it.
         if !volume.nodes.contains_key(&from.id) {
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: from.id });
         }
@@ -82,6 +86,7 @@ pub(crate) fn check_movable<'a>(
             volume.spec.driver, to.name
         ));
     }
+    // The volume mounts an existing directory of its node in place.
     if volume.find_origin().is_some() {
         return reject(format!(
             "is a directory that its node has had before; copy it to the same path on {0}, stop its services, and run: wharf \
@@ -92,7 +97,7 @@ pub(crate) fn check_movable<'a>(
     if !volume.spec.is_directory() {
         return reject("is a mount (driver_opts); its data is on the device and cannot be moved".to_owned());
     }
-    let Some(from) = find_source(state, volume)? else { return Ok(None) };
+    let Some(from) = find_node_with_data(state, volume)? else { return Ok(None) };
     if from.id == to.id {
         return reject(format!("is already on {}", to.name));
     }
@@ -119,7 +124,7 @@ pub(crate) fn check_movable<'a>(
 
 /// Returns the only node with the volume's data, or `None` if there is no data. Rejects the move if several
 /// nodes have different data, or the node has left.
-fn find_source<'a>(state: &'a State, volume: &'a Volume) -> Result<Option<&'a Arc<Node>>, Rejection> {
+fn find_node_with_data<'a>(state: &'a State, volume: &'a Volume) -> Result<Option<&'a Arc<Node>>, Rejection> {
     let name = &volume.name;
     if state.is_volume_lost(volume) {
         return Err(Rejection::Precondition(format!(
@@ -149,6 +154,7 @@ fn check_node(node: &Node) -> Result<(), Rejection> {
             node.name, node.status.state
         )));
     }
+    // An agent that does not report its volumes is too old to copy them.
     if node.volumes.held.is_none() {
         return Err(Rejection::Precondition(format!(
             "the agent of node {} cannot copy volumes: upgrade it",
@@ -167,6 +173,7 @@ fn check_users(state: &State, volume: &Volume, to: &Node) -> Result<(), Rejectio
         let template = &service.spec.template;
         // The number of the slot does not matter for this check.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        // A container that mounts the cluster's API socket is allowed only on some nodes.
         let checked =
             check_placement_rules(candidate, to).and_then(|()| state.check_socket_node(candidate, to));
         if let Err(reason) = checked {
@@ -189,6 +196,7 @@ pub(crate) fn finish(name: &str, number: u64, complete: bool) -> Handler<'_> {
             return Err(Rejection::Conflict(format!("the move of volume {name} has already ended")));
         };
         let name = || volume.name.clone();
+        // If the new node has left the cluster, its copy is gone, so the move counts as incomplete.
         let complete = complete && state.node(moving.to).is_some();
         let mut events = vec![Event::VolumeMoving { name: name(), moving: None }];
         if complete {
