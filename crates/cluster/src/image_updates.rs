@@ -6,7 +6,9 @@
 //!    (`find_due_image`).
 //! 3. The leader backs up the volumes (`list_volumes_to_back_up`), and proposes the update (`create_update`).
 //!
-//! `assess` describes this progress for users.
+//! `assess` describes this progress for users. An image is *skipped* once a rollback or a user has taken it
+//! away from the service, and is not installed automatically again. A *one-shot* service runs once for each
+//! of its versions, such as a database migration.
 //!
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
 //! * `choice`: which of a registry's images are candidates
@@ -39,7 +41,7 @@ use crate::{
 use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-/// Time between the first failed checks.
+/// Shortest delay after a failed check, unless the policy's interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Largest number of higher versions whose age the cluster tracks.
 const MAX_VERSIONS: usize = 8;
@@ -120,6 +122,7 @@ pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assess
 #[must_use]
 pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let policy = find_active_policy(state, service)?;
+    // If the backup before the update has failed, the next attempt waits for one interval.
     let postponed = service.image_history.postponed.as_ref();
     if postponed.is_some_and(|failure| now < failure.at.plus(policy.interval)) {
         return None;
@@ -134,12 +137,16 @@ pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Optio
 pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     let Some(policy) = find_active_policy(state, service) else { return false };
     let history = &service.image_history;
-    // The delay doubles, because a registry may refuse a client for its many requests.
-    let retry =
-        history.unanswered.as_ref().map(|failure| failure.at.duration_since(failure.since).max(RETRY_DELAY));
     let interval = policy.interval.to_duration();
-    let delay = retry.map_or(interval, |retry| retry.min(interval));
-    history.checked == Timestamp(0)
+    let delay = match &history.unanswered {
+        // The delay equals the time for which checks have been failing, so it doubles with each failure. A
+        // registry may refuse a client that sends many requests.
+        Some(failure) => failure.at.duration_since(failure.since).max(RETRY_DELAY).min(interval),
+        None => interval,
+    };
+    // The time 0 requests a check at once.
+    let is_requested = history.checked == Timestamp(0);
+    is_requested
         || history.checked.plus(delay) <= now
         || (!history.candidates.is_empty() && find_due_image(state, service, now).is_some())
 }
@@ -152,7 +159,8 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
     let policy = find_policy(state, &service.spec).unwrap_or_default();
     let mut companions = list_companions(state, service);
     companions.retain(|other| {
-        // The service must not run without its migration, also if a user has once taken this image from it.
+        // A companion does not get an image that it skips. A migration gets it anyway, because the service
+        // must not run without its migration.
         is_new_image(other, &policy, image)
             && (is_one_shot(state, other) || !other.image_history.skips(image))
     });
@@ -162,11 +170,18 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
         image: image.to_owned(),
         companions: companions.iter().map(|other| (other.id, other.version)).collect(),
     };
-    let mut all = [service].into_iter().chain(companions);
-    all.try_for_each(|changed| check_as_authors(state, changed, &command)).map(|()| command)
+    for changed in [service].into_iter().chain(companions) {
+        check_as_authors(state, changed, &command)?;
+    }
+    Ok(command)
 }
 
-/// Returns the names whose digests a check asks for, the best first. `tags` are the tags of the repository.
+/// Returns the image names whose digests a check asks the registry for, the best first. `tags` are the tags
+/// of the repository. The names have:
+///
+/// 1. the highest tag that the policy's range allows
+/// 2. lower tags that are already candidates, and so are on their way to the minimum age
+/// 3. the service's present tag
 #[must_use]
 pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[String]) -> Vec<String> {
     let image = &service.spec.template.container.image;
@@ -174,21 +189,24 @@ pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[Stri
     let tags = tags.iter().map(String::as_str);
     let successors =
         policy.find_range().map(|range| range.list_successors(current.tag, tags)).unwrap_or_default();
-    // Besides the highest version, the lowest versions that are already waiting for their minimum age stay
-    // candidates. Otherwise, frequent releases would keep every version from reaching that age.
-    let is_aging = |tag: &&&str| {
+    // Without the aging tags, frequent releases would keep every version from reaching the minimum age.
+    let is_aging = |tag: &str| {
         let mut candidates = service.image_history.candidates.iter();
         !policy.min_age.is_zero()
-            && candidates.any(|candidate| ImageParts::split(&candidate.image).tag == **tag)
+            && candidates.any(|candidate| ImageParts::split(&candidate.image).tag == tag)
     };
-    let aging: Vec<&&str> = successors.iter().skip(1).filter(is_aging).collect();
-    let oldest = &aging[aging.len().saturating_sub(MAX_VERSIONS - 1)..];
-    let higher = successors.first().into_iter().chain(oldest.iter().copied());
-    let own = image.split('@').next().unwrap_or_default().to_owned();
-    higher.map(|tag| format!("{}:{tag}", current.repository)).chain([own]).collect()
+    // `successors` is sorted with the highest tag first.
+    let highest = successors.first().copied();
+    let aging: Vec<&str> = successors.iter().copied().skip(1).filter(|tag| is_aging(tag)).collect();
+    // The highest tag takes one of the `MAX_VERSIONS` places. The lowest aging tags get the others.
+    let lowest_aging = &aging[aging.len().saturating_sub(MAX_VERSIONS - 1)..];
+    let higher_tags = highest.into_iter().chain(lowest_aging.iter().copied());
+    let without_digest = image.split('@').next().unwrap_or_default().to_owned();
+    higher_tags.map(|tag| format!("{}:{tag}", current.repository)).chain([without_digest]).collect()
 }
 
-/// Returns whether a service would move forward with a pinned image.
+/// Returns whether `image`, a name with a digest, is an update for a service: another digest of the same
+/// repository, under the service's tag or under a higher tag that the policy's range allows.
 #[must_use]
 pub fn is_new_image(service: &Service, policy: &ImagePolicy, image: &str) -> bool {
     let running = &service.spec.template.container.image;
@@ -207,6 +225,7 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
     let mut names: BTreeSet<Arc<str>> = BTreeSet::new();
     let updated = Vec::from_iter([service].into_iter().chain(list_companions(state, service)));
     let migrations = updated.iter().filter(|job| is_one_shot(state, job));
+    // The services of the stack that a migration depends on are taken to be its databases.
     let databases = migrations
         .flat_map(|job| state.list_needed_services(job))
         .filter_map(|id| state.service(id).map(|database| &**database))
@@ -214,7 +233,8 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
     for changed in updated.iter().copied().chain(databases) {
         let of_tasks = state.tasks_of(changed.id).flat_map(|task| state.volumes_of(task));
         names.extend(of_tasks.map(|name| Arc::from(&*name)));
-        // A job has no task after a rollback, nor before its first run.
+        // A job has no task after a rollback or before its first run, so the volumes of the spec count too,
+        // if they are on a node.
         let declared = changed.spec.template.container.volume_names().filter_map(|name| state.volume(name));
         names.extend(declared.filter(|volume| !volume.nodes.is_empty()).map(|volume| volume.name.clone()));
     }
@@ -225,7 +245,16 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
         .collect()
 }
 
-/// Assesses a service without regard to failed backups.
+/// Assesses a service without regard to failed backups. The first case that applies gives the stage:
+///
+/// 1. An update is being rolled out: `Updating`.
+/// 2. The registry does not answer: `Unchecked`.
+/// 3. No candidate is usable: see `assess_without_update`.
+/// 4. The policy, or a label of the image, allows only reports: `Available`.
+/// 5. No candidate has reached the minimum age: `Waiting`.
+/// 6. The user who deployed the service may not change it: `Blocked`.
+/// 7. The service is not ready for an update, or the window is closed: `Waiting`.
+/// 8. Otherwise: `Due`.
 fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Timestamp) -> Assessment {
     let history = &service.image_history;
     if let Some(installed) = &history.installed
@@ -237,23 +266,8 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason)
             .with_remedy("check the name of the image, and the settings of its registry: wharf registry ls");
     }
-    // The candidates are sorted with the best first. `skipped` is the best image that has failed or was left
-    // before.
-    let offered =
-        history.candidates.iter().filter(|candidate| is_new_image(service, policy, &candidate.image));
-    let mut usable = Vec::new();
-    let mut skipped = None;
-    let own_tag = ImageParts::split(&service.spec.template.container.image).tag;
-    for candidate in offered {
-        if history.skips(&candidate.image) {
-            skipped = skipped.or(Some(candidate));
-        } else if skipped.is_none() || ImageParts::split(&candidate.image).tag == own_tag {
-            // The versions before a failed one probably have the same fault, and each attempt can cost an
-            // outage.
-            usable.push(candidate);
-        }
-    }
-    let Some(best) = usable.first() else { return assess_without_update(state, service, skipped) };
+    let Offer { usable, best_skipped } = classify_candidates(service, policy);
+    let Some(best) = usable.first() else { return assess_without_update(state, service, best_skipped) };
     let label = &history.restraining_label;
     if policy.report_only || !label.is_empty() {
         let message =
@@ -261,24 +275,55 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
             .with_remedy(write_update_command(state, service, &best.image));
     }
-    let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
-    let Some(next) = usable.iter().find(|candidate| find_start(candidate) <= now) else {
-        let first = usable.iter().min_by_key(|candidate| candidate.seen).unwrap_or(best);
-        let message = format!("it is old enough at {}", policy.format_time(find_start(first)));
-        return Assessment::new(Stage::Waiting, &first.image, first.seen, message);
+    let old_enough_at = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
+    let Some(chosen) = usable.iter().find(|candidate| old_enough_at(candidate) <= now) else {
+        let oldest = usable.iter().min_by_key(|candidate| candidate.seen).unwrap_or(best);
+        let message = format!("it is old enough at {}", policy.format_time(old_enough_at(oldest)));
+        return Assessment::new(Stage::Waiting, &oldest.image, oldest.seen, message);
     };
-    if let Err(refusal) = create_update(state, service, &next.image) {
+    if let Err(refusal) = create_update(state, service, &chosen.image) {
         let message = format!("the user who has deployed the service may not change it now: {refusal}");
-        return Assessment::new(Stage::Blocked, &next.image, find_start(next), message)
+        return Assessment::new(Stage::Blocked, &chosen.image, old_enough_at(chosen), message)
             .with_remedy("restore the permit, or apply the stack as a user who may");
     }
     match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {
-        Some(message) => Assessment::new(Stage::Waiting, &next.image, next.seen, message),
-        None => Assessment::new(Stage::Due, &next.image, next.seen, ""),
+        Some(message) => Assessment::new(Stage::Waiting, &chosen.image, chosen.seen, message),
+        None => Assessment::new(Stage::Due, &chosen.image, chosen.seen, ""),
     }
 }
 
-/// Assesses a service whose registry offers nothing new, or only the image `skipped`.
+/// Candidates of a service that are newer than its image.
+struct Offer<'a> {
+    /// Candidates that may be installed, the best first.
+    usable: Vec<&'a ImageCandidate>,
+    /// Best candidate that is skipped.
+    best_skipped: Option<&'a ImageCandidate>,
+}
+
+/// Divides the candidates into usable and skipped ones. Versions below a skipped one are not usable, because
+/// they probably have the same fault, and each attempt can cost an outage. A new digest of the service's own
+/// tag remains usable.
+fn classify_candidates<'a>(service: &'a Service, policy: &ImagePolicy) -> Offer<'a> {
+    let history = &service.image_history;
+    let own_tag = ImageParts::split(&service.spec.template.container.image).tag;
+    let mut usable = Vec::new();
+    let mut best_skipped = None;
+    // The candidates are sorted with the best first.
+    for candidate in &history.candidates {
+        if !is_new_image(service, policy, &candidate.image) {
+            continue;
+        }
+        if history.skips(&candidate.image) {
+            best_skipped = best_skipped.or(Some(candidate));
+        } else if best_skipped.is_none() || ImageParts::split(&candidate.image).tag == own_tag {
+            usable.push(candidate);
+        }
+    }
+    Offer { usable, best_skipped }
+}
+
+/// Assesses a service without a usable candidate. If the registry offers a `skipped` image, the stage is
+/// `Failed` if the service's last rollout was an automatic rollback from that image, and `Ignored` otherwise.
 fn assess_without_update(state: &State, service: &Service, skipped: Option<&ImageCandidate>) -> Assessment {
     let Some(ImageCandidate { image, .. }) = skipped else {
         return match &service.image_history.excluded {
@@ -306,13 +351,15 @@ fn assess_without_update(state: &State, service: &Service, skipped: Option<&Imag
 /// Returns the command with which a user installs an image. It runs the migrations first.
 fn write_update_command(state: &State, service: &Service, image: &str) -> String {
     let mut jobs = list_preceding_jobs(state, service);
-    // A job needs more services than each job before it.
+    // A job needs all services that its dependencies need, and those dependencies too. So sorting by their
+    // number puts each job after the jobs that it depends on.
     jobs.sort_by_cached_key(|job| state.list_needed_services(job).len());
     let commands =
         jobs.into_iter().chain([service]).map(|next| format!("wharf update {} --image {image}", next.name));
     Vec::from_iter(commands).join(" && ")
 }
 
+/// Assesses a service whose registry has an image that `choice` did not accept as a candidate.
 fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &ExcludedImage) -> Assessment {
     let (stage, message) = match reason {
         Exclusion::MissingPlatform(platform) => {
@@ -333,7 +380,8 @@ fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &Excluded
         .with_remedy(format!("narrow the range, or take it: wharf update {} --image {image}", service.name))
 }
 
-/// Returns why the result of an update would not tell whether the new image works.
+/// Returns why a service is not ready for an update. In these situations, the result of the rollout would not
+/// tell whether the new image works.
 fn find_obstacle(state: &State, service: &Service) -> Option<String> {
     let is_changing = |other: &&Arc<Service>| {
         !other.spec.mode.is_job() && other.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())

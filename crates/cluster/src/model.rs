@@ -1,11 +1,15 @@
 //! Data types of the cluster: nodes, stacks, services, tasks and what they use. Plain data, with methods that
 //! only read a value's own fields.
 //!
-//! A service has a `template` with the settings of its tasks: `container`, `placement` and others. These
-//! modules contain parts of the container's settings: `isolation` (and devices), `kernel_settings`, `hooks`,
-//! `shared_namespaces`, and `standalone_container` for containers of `docker run`. An `allocation` is what a
-//! task got on its node, `directory` contains the directories of nodes that belong to slots, and `file`
-//! contains secrets and configs. `access` and `provider` contain what decides the rights of users.
+//! Most modules are named after their type. The less obvious ones:
+//!
+//! * `template`: the settings of a service's tasks, which include `container` and `placement`
+//! * `isolation`, `kernel_settings`, `hooks`, `shared_namespaces`: parts of a container's settings
+//! * `standalone_container`: containers of `docker run`
+//! * `allocation`: the devices and namespaces that a task got on its node
+//! * `directory`: the node that has the data of a slot's bind mount
+//! * `file`: secrets and configs
+//! * `access`, `provider`: accounts, their rights, and the identity providers through which they log in
 
 mod access;
 mod affinity;

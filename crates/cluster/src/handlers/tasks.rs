@@ -270,7 +270,8 @@ fn has_container_changes(task: &Task, report: &TaskReport) -> bool {
     if report.container.is_none() {
         return false;
     }
-    // The time of the report is the start time of the process, so another time means that it was restarted.
+    // The reports of a standalone container carry the time of its last start, so another time means a
+    // restart.
     let has_same_process = (status.exit, status.pid) == (report.exit, report.pid)
         && status.started.is_none_or(|started| started == report.at);
     let has_same_network = status.ports == report.ports && status.addresses == report.addresses;

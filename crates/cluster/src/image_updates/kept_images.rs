@@ -3,31 +3,61 @@
 //! Clients pin each tag to its present digest. So an unchanged Compose file can name an older version than
 //! the service runs, an image that has failed, or an image that still waits for its minimum age. In these
 //! cases, the file's image is replaced with the running image before the stack is planned.
+//!
+//! The *companions* of a service are the services that get each new image together with it. A *one-shot* job
+//! runs once for each of its versions, such as a database migration.
 
 use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
-    model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, StackSpec},
+    model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, ServiceSpec, StackSpec},
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeMap;
 
-/// Gives the services of a whole stack that follow new images their present ones, where the images of `spec`
-/// would be a step back or come too early. The names must have their registries. Returns notes for the plan.
+/// Messages for the user's plan, each with its service.
+type Notes = Vec<(ServiceName, String)>;
+
+/// Change of an image that the file asks for, and that is not made.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RefusedChange {
+    running_image: String,
+    file_image: String,
+}
+
+/// Services that keep their image for a reason of their own.
+type Keepers<'a> = BTreeMap<RefusedChange, Vec<&'a Service>>;
+
+/// Replaces images in `spec` with the running ones, where the file's image would be a step back or come too
+/// early. This concerns only services with automatic updates, and their jobs. `spec` must be a whole stack,
+/// whose image names include their registries. Returns notes for the plan.
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
     let mut notes = Vec::new();
     let jobs = list_following_jobs(state, spec);
-    // First pass: services with their own reason to keep their image, by the running image and the file's
-    // image.
-    let mut keepers: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
+    let keepers = keep_images_with_reason(state, spec, &jobs, &mut notes);
+    keep_images_of_companions(state, spec, &jobs, &keepers, &mut notes);
+    // Each job gets the image of the service that waits for it.
+    for (job, server) in jobs {
+        let image = spec.services.get(&server).map(|server| server.template.container.image.clone());
+        if let Some((wanted, image)) = spec.services.get_mut(&job).zip(image) {
+            wanted.template.container.image = image;
+        }
+    }
+    notes
+}
+
+/// Keeps the running image of each service for which `find_reason` finds a reason, except for `jobs`. Returns
+/// these services.
+fn keep_images_with_reason<'a>(
+    state: &'a State,
+    spec: &mut StackSpec,
+    jobs: &BTreeMap<String, String>,
+    notes: &mut Notes,
+) -> Keepers<'a> {
+    let mut keepers = Keepers::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
-        let unset =
-            wanted.image_policy.as_mut().filter(|own| own.file_tag.is_empty() && own.find_range().is_some());
-        if let Some(own) = unset {
-            ImageParts::split(&wanted.template.container.image).tag.clone_into(&mut own.file_tag);
-        }
-        let found = state.service_named(&ServiceName::new(&spec.name, name));
-        let Some(service) = found else { continue };
+        record_file_tag(wanted);
+        let Some(service) = state.service_named(&ServiceName::new(&spec.name, name)) else { continue };
         if jobs.contains_key(name) {
             continue;
         }
@@ -39,40 +69,55 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
         );
         notes.push((name.clone(), note));
-        keepers.entry((current.clone(), image.clone())).or_default().push(service);
+        let change = RefusedChange { running_image: current.clone(), file_image: image.clone() };
+        keepers.entry(change).or_default().push(service);
         image.clone_from(current);
     }
-    // Second pass: the companions of these services keep their image, too.
+    keepers
+}
+
+/// Stores the file's tag in the policy of a service that follows a range of versions, before its image may be
+/// replaced. At the next apply, `find_reason` uses it to tell whether the running version came from the file.
+fn record_file_tag(spec: &mut ServiceSpec) {
+    if let Some(policy) = &mut spec.image_policy
+        && policy.file_tag.is_empty()
+        && policy.find_range().is_some()
+    {
+        ImageParts::split(&spec.template.container.image).tag.clone_into(&mut policy.file_tag);
+    }
+}
+
+/// Keeps the running image of each companion of `keepers` for which the file asks for the same change, except
+/// for `jobs`.
+fn keep_images_of_companions(
+    state: &State,
+    spec: &mut StackSpec,
+    jobs: &BTreeMap<String, String>,
+    keepers: &Keepers<'_>,
+    notes: &mut Notes,
+) {
     for (name, wanted) in spec.services.iter_mut().filter(|(name, _)| !jobs.contains_key(*name)) {
-        let found = state.service_named(&ServiceName::new(&spec.name, name));
-        let Some(service) = found else { continue };
+        let Some(service) = state.service_named(&ServiceName::new(&spec.name, name)) else { continue };
         if find_policy(state, wanted).is_none() {
             continue;
         }
         let current = &service.spec.template.container.image;
         let image = &mut wanted.template.container.image;
-        let Some(keepers) = keepers.get(&(current.clone(), image.clone())) else { continue };
+        let change = RefusedChange { running_image: current.clone(), file_image: image.clone() };
+        let Some(with_same_change) = keepers.get(&change) else { continue };
         let has_as_companion =
             |keeper: &&&Service| list_companions(state, keeper).iter().any(|other| other.id == service.id);
-        let Some(keeper) = keepers.iter().find(has_as_companion) else { continue };
+        let Some(keeper) = with_same_change.iter().find(has_as_companion) else { continue };
         notes.push((
             service.name.clone(),
             format!("it keeps its image, because it changes together with {}", keeper.name),
         ));
         image.clone_from(current);
     }
-    // Third pass: each job gets the image of the service that waits for it.
-    for (job, server) in jobs {
-        let image = spec.services.get(&server).map(|server| server.template.container.image.clone());
-        if let Some((wanted, image)) = spec.services.get_mut(&job).zip(image) {
-            wanted.template.container.image = image;
-        }
-    }
-    notes
 }
 
-/// Returns the jobs that have to keep the image of a service that waits for them, each with this service.
-/// They have the same image in `spec`.
+/// Returns the one-shot jobs that a service with automatic updates waits for, and that have the same image as
+/// that service in `spec`. The map leads from the name of the job to the name of the service.
 fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
     let mut jobs = BTreeMap::new();
     for (name, wanted) in spec.services.iter().filter(|(_, wanted)| find_policy(state, wanted).is_some()) {
@@ -89,7 +134,10 @@ fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, Stri
     jobs
 }
 
-/// Returns why a service does not get the image of its file.
+/// Returns why a service keeps its running image, or `None` if it gets `image`, which its file names.
+///
+/// In the history, `installed` is the last automatic update since a user chose an image, and `declared` is
+/// that choice.
 fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &str) -> Option<&'static str> {
     let history = &service.image_history;
     let current = ImageParts::split(&service.spec.template.container.image);
@@ -98,13 +146,16 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
         return None;
     }
     if current.tag != wanted.tag {
-        let is_ahead = policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
-        // If the file has brought the present version, it has changed, and its user wants to go back.
-        let is_of_file = history.installed.is_none()
+        let runs_higher_version =
+            policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
+        // If the running version came from the file, a user has edited the file to go back, which is allowed.
+        let came_from_file = history.installed.is_none()
             && service.spec.image_policy.as_ref().is_some_and(|known| known.file_tag == current.tag);
-        return (is_ahead && !is_of_file).then_some("it follows a range and has a higher version");
+        return (runs_higher_version && !came_from_file)
+            .then_some("it follows a range and has a higher version");
     }
-    // The cluster has changed nothing, so applying the file remains the way to a new image.
+    // From here on, only the digests differ. If the cluster only reports new images and has installed none,
+    // applying the file remains the way to get one.
     if policy.report_only && history.installed.is_none() {
         return None;
     }
@@ -122,7 +173,8 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
     }
 }
 
-/// Returns whether `image` is the one from before a change by a user that has not completed.
+/// Returns whether the service had `image` before a user's change whose rollout is still running or paused.
+/// The file may always return to that image.
 fn undoes_failed_change(service: &Service, image: &str) -> bool {
     let is_open = |rollout: &&Rollout| matches!(rollout.state, RolloutState::Updating | RolloutState::Paused);
     let before =

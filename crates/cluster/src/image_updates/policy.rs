@@ -22,48 +22,58 @@ const MAX_TIME: Millis = Millis::from_days(365);
 /// Time for which the window is open after each of its times.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Returns the settings of a service that follows new images.
+/// Returns the update policy of a service, or `None` if it gets no automatic updates.
 #[must_use]
 pub fn find_policy(state: &State, spec: &ServiceSpec) -> Option<ImagePolicy> {
-    // Single containers cannot be changed, and a command in the container of another service has no image.
+    // A container of `wharf run` or `docker run` cannot be changed. A job that runs a command in the
+    // container of another service has no image.
     if spec.run.is_some() || spec.template.container.image.is_empty() {
         return None;
     }
     let mut policy =
         spec.image_policy.as_deref().cloned().or_else(|| read_labels(state.image_labels()?, spec))?;
-    // A new image would run a job again, and no rollout would check it.
+    // A new image would run a job again, and no rollout would check it. So jobs only get reports.
     policy.report_only |= spec.mode.is_job();
     Some(policy)
 }
 
-/// Returns the policy of a service that the admin's label filter, or Watchtower's labels, select.
+/// Returns the policy that the labels of a service give it. `settings` are the admin's settings for such
+/// labels.
+///
+/// * The service gets a policy if it matches the admin's filter, or if Watchtower's labels are enabled and it
+///   has `enable` or `monitor-only`.
+/// * `enable=false` and `no-pull` override that.
+/// * New images are only reported if the admin says so, or if the service has `monitor-only`, lifecycle hooks
+///   or an invalid `cooldown-delay`.
 fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy> {
-    let all = [&spec.labels, &spec.template.container.labels];
-    let find = |name: &str| all.into_iter().find_map(|labels| labels.get(name));
-    let read_flag = |name: &str| Some(is_true(find(&format!("{WATCHTOWER_PREFIX}{name}"))?));
-    let is_selected = match settings.filter.split_once('=') {
-        Some((name, wanted)) => find(name).is_some_and(|value| value == wanted),
-        None => !settings.filter.is_empty() && find(&settings.filter).is_some(),
+    let label_sets = [&spec.labels, &spec.template.container.labels];
+    let find_label = |name: &str| label_sets.into_iter().find_map(|labels| labels.get(name));
+    let read_flag = |name: &str| Some(is_true(find_label(&format!("{WATCHTOWER_PREFIX}{name}"))?));
+    // The filter is `KEY=VALUE`, `KEY` or empty.
+    let matches_filter = match settings.filter.split_once('=') {
+        Some((name, wanted)) => find_label(name).is_some_and(|value| value == wanted),
+        None => !settings.filter.is_empty() && find_label(&settings.filter).is_some(),
     };
     let enable = read_flag("enable");
     let is_monitored = read_flag("monitor-only") == Some(true);
-    let is_wanted = is_selected || (settings.reads_watchtower && (enable == Some(true) || is_monitored));
+    let is_wanted = matches_filter || (settings.reads_watchtower && (enable == Some(true) || is_monitored));
     if !is_wanted || enable == Some(false) || read_flag("no-pull") == Some(true) {
         return None;
     }
-    // Wharf does not run these commands, which may save data before an update.
-    let mut names = all.into_iter().flat_map(|labels| labels.keys());
+    // Watchtower's lifecycle hooks may save data before an update. Wharf does not run them, so it must not
+    // update the service.
+    let mut names = label_sets.into_iter().flat_map(|labels| labels.keys());
     let has_hooks = names
         .any(|name| name.strip_prefix(WATCHTOWER_PREFIX).is_some_and(|rest| rest.starts_with("lifecycle.")));
-    let cooldown = find(&format!("{WATCHTOWER_PREFIX}cooldown-delay"));
+    let cooldown = find_label(&format!("{WATCHTOWER_PREFIX}cooldown-delay"));
     let min_age = cooldown.map_or(Some(settings.policy.min_age), |text| parse_cooldown(text));
     // `min_age` is `None` if the label is invalid.
     let report_only = settings.policy.report_only || is_monitored || has_hooks || min_age.is_none();
     Some(ImagePolicy { report_only, min_age: min_age.unwrap_or_default(), ..settings.policy.clone() })
 }
 
-/// Returns a label of Watchtower in an image that forbids an update without a person. The labels of the
-/// service take precedence.
+/// Returns the name of a Watchtower label of an image that forbids an automatic update. A label that the
+/// service also has is ignored, and so are all labels if the service has an explicit policy.
 pub(super) fn find_restraining_label<'a>(
     spec: &ServiceSpec,
     of_image: &'a BTreeMap<String, String>,
@@ -90,7 +100,8 @@ fn is_true(value: &str) -> bool {
     matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True")
 }
 
-/// Parses Watchtower's `cooldown-delay`, which also has weeks and months.
+/// Parses Watchtower's `cooldown-delay`: a duration, weeks (`2w`), months (`1M`) or `0`. Returns `None` if it
+/// is invalid or longer than a year.
 fn parse_cooldown(text: &str) -> Option<Millis> {
     let parse_days = |unit: char, days: u64| {
         Some(Millis::from_days(text.strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(days)))
@@ -166,8 +177,10 @@ impl ImagePolicy {
         })
     }
 
-    /// Says when the window opens, unless it is open.
+    /// Returns a message that says when the maintenance window opens, or `None` if it is open.
     pub(super) fn describe_closed_window(&self, now: Timestamp) -> Option<String> {
+        // The window is open for one minute after each time of its cron expression, so the search begins a
+        // minute ago.
         let last_minute = now.minus(MINUTE);
         match self.parse_window().ok().and_then(|window| window.find_next(last_minute)) {
             Some(start) if start <= now => None,

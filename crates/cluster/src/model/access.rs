@@ -1,5 +1,8 @@
-//! Records that decide who may do what: accounts, groups, permits, quotas and providers of logins. (Since
+//! Records that decide who may do what: accounts, groups, permits, quotas and identity providers. (Since
 //! feature level 5.)
+//!
+//! An account is a user with a certificate, a token, or a *login*: a person or CI job that presents a signed
+//! identity token of an external provider.
 
 use super::{Provider, is_default};
 use crate::ids::Timestamp;
@@ -24,7 +27,8 @@ pub enum AccessRole {
 #[serde(transparent)]
 pub struct StackPattern(pub(crate) String);
 
-/// User who wrote a spec and was no admin. (Since feature level 6.)
+/// Non-admin user who wrote a spec. Later automatic changes of the spec stay within this user's rights.
+/// (Since feature level 6.)
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// Roles at that time. They outlast the account, because deployments outlive the logins that make them.
@@ -113,8 +117,11 @@ pub struct Account {
     pub groups: BTreeSet<String>,
     /// End of its access; `None` if there is none.
     pub expires: Option<Timestamp>,
-    /// Secret for which the holder gets a certificate: a user's one-time code, or the token. A login has the
-    /// hash of the subject that its identity tokens must name.
+    /// Secret that the holder presents to get a certificate:
+    ///
+    /// * for a user, a one-time code
+    /// * for a token, its text
+    /// * for a login, the subject that its identity tokens must name
     pub secret: Option<AccountSecret>,
     /// Name of the provider of a login; empty for other kinds.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -132,7 +139,7 @@ pub enum AccountKind {
     Login,
 }
 
-/// Stored hash of a secret. The secret is random, so its hash needs no salt.
+/// Stored hash of an account's secret. Codes and tokens are random, so their hash needs no salt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSecret {
     /// SHA-256 of the secret, in hexadecimal digits.
@@ -151,7 +158,8 @@ impl fmt::Debug for AccountSecret {
     }
 }
 
-/// Account that was removed, or that a reset has replaced. (Since feature level 6.)
+/// Account that was removed, or that has got a new id because its credentials were reset. (Since feature
+/// level 6.)
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedAccount {
     /// Id in its certificates.
@@ -160,7 +168,8 @@ pub struct RemovedAccount {
     pub name: Arc<str>,
     /// Time of the removal.
     pub removed: Timestamp,
-    /// Subject of a login, with the time up to which its identity tokens are refused.
+    /// For a login, the hash of its subject. Identity tokens that were issued up to the time in `issued` are
+    /// refused.
     pub login: Option<AccountSecret>,
 }
 
@@ -180,7 +189,7 @@ pub struct Permit {
     pub allowed: BTreeSet<String>,
 }
 
-/// Limits for the sum of some stacks. `None` means unlimited.
+/// Limits for the total usage of a group of stacks. `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     /// Stacks that share the limits.

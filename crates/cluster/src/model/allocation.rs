@@ -16,7 +16,8 @@ pub struct Allocation {
     /// Devices of the node that this task may use, by full name.
     #[serde(skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
-    /// Thousandths of the entries of `devices` of which the task has only a part. (Since feature level 6.)
+    /// Task's share, in thousandths, of each entry of `devices` that it does not have completely. (Since
+    /// feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub shares: BTreeMap<String, u16>,
 }

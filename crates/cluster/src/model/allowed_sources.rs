@@ -1,4 +1,5 @@
-//! Limits of a service's published ports to source addresses: the key `x-wharf-allow`.
+//! Firewall rules that restrict the client addresses which may connect to a service's published ports: the
+//! Compose key `x-wharf-allow`.
 
 use super::{ContainerSpec, PortMode, PortRange, Service};
 use crate::error::InvalidValue;
@@ -51,8 +52,10 @@ fn count_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
+/// Sets the bits after the prefix to 0: `10.1.2.3` with length 8 becomes `10.0.0.0`.
 fn clear_host_bits(address: IpAddr, prefix_length: u8) -> IpAddr {
     let prefix_length = u32::from(prefix_length);
+    // A shift by the full width overflows. A prefix of that length leaves no host bits, hence `unwrap_or(0)`.
     match address {
         IpAddr::V4(address) => {
             Ipv4Addr::from_bits(address.to_bits() & !u32::MAX.checked_shr(prefix_length).unwrap_or(0)).into()
@@ -78,6 +81,7 @@ impl FromStr for AddressRange {
         let prefix_length = length.map_or(Some(count_bits(address)), |length| length.parse().ok());
         let prefix_length =
             prefix_length.filter(|length| *length <= count_bits(address)).ok_or_else(invalid)?;
+        // An IPv4-mapped address, such as `::ffff:203.0.113.7`, is not the source address of any packet.
         if address.to_canonical() != address {
             return Err(InvalidValue(format!("{text} matches no client: write its IPv4 address instead")));
         }
@@ -136,7 +140,7 @@ impl SourceRule {
 pub struct AllowedSources(Vec<SourceRule>);
 
 impl AllowedSources {
-    /// Checks the size of the rules.
+    /// Creates the rules, after checking their size. A rule without a range counts as one range.
     ///
     /// # Errors
     /// If there are too many rules or address ranges.
@@ -166,11 +170,14 @@ impl AllowedSources {
         let rules = self.0.iter().filter(|rule| rule.targets.numbers().contains(&target));
         let mut ranges: Vec<AddressRange> = rules.flat_map(|rule| &rule.sources).copied().collect();
         ranges.sort_unstable();
+        // A range sorts before the ranges that it contains, so this removes all contained ranges.
         ranges.dedup_by(|later, earlier| earlier.contains(later.first));
-        (!self.is_empty() && ranges != AddressRange::EVERYBODY).then_some(ranges)
+        let is_open = self.is_empty() || ranges == AddressRange::EVERYBODY;
+        if is_open { None } else { Some(ranges) }
     }
 
-    /// Returns whether the node of such a container has to enforce the rules.
+    /// Returns whether there are rules, and `container` publishes a port on its own node, which then has to
+    /// enforce them.
     #[must_use]
     pub fn limits_host_ports(&self, container: &ContainerSpec) -> bool {
         !self.is_empty() && container.ports.iter().any(|port| port.mode == PortMode::Host)
@@ -178,8 +185,9 @@ impl AllowedSources {
 }
 
 impl Service {
-    /// Returns the rules for the tasks of a template version. If an update removes the rules, as together
-    /// with the ports, older versions keep the rules that they had.
+    /// Returns the rules for the tasks of a template version. These are the service's current rules, with one
+    /// exception: an update may remove the rules together with the ports. Tasks of older versions still
+    /// publish the ports until they are replaced, so they keep the rules that they had.
     #[must_use]
     pub fn find_allowed_sources(&self, version: u64) -> &AllowedSources {
         let current = &self.spec.allowed_sources;
@@ -187,7 +195,8 @@ impl Service {
             return current;
         }
         let Some(template) = self.templates.get(&version) else { return current };
-        // Tasks of an equivalent version are never replaced, so they follow the current rules.
+        // Tasks of an equivalent version (one that differs only in placement) are never replaced, so they
+        // follow the current rules.
         if template.allowed_sources.is_empty()
             || self.has_equivalent_templates(version, self.template_version)
         {

@@ -1,4 +1,5 @@
-//! Backups of volumes and of the state: where and when they are made, and the results of the last ones.
+//! Backups of volumes and of the controllers' replicated state: where and when they are made, and the results
+//! of the last ones.
 
 use super::{Blob, Schedule, is_default};
 use crate::ids::{NodeId, Timestamp};
@@ -23,7 +24,8 @@ pub struct BackupPolicy {
     pub schedule: Option<Schedule>,
     /// Numbers of backups to keep, by the rule in [`RETENTION_RULES`]. Without a rule, all are kept.
     pub keep: BTreeMap<String, u32>,
-    /// Treatment of the programs that use the volume; `None` leaves it to the labels of their services.
+    /// What happens to the containers that use the volume during a backup; `None` leaves the choice to the
+    /// labels of their services.
     pub programs: Option<CopyMode>,
 }
 
@@ -50,12 +52,12 @@ pub struct ClusterRepository {
     pub node: Option<NodeId>,
 }
 
-/// Treatment of the programs that use a volume while it is copied.
+/// What happens to the containers that use a volume while it is copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyMode {
-    /// They are paused for the last changes. The copy is what a power failure would leave.
+    /// They are paused while the last changes are copied. The copy is what a power failure would leave.
     Pause,
-    /// They are stopped for the last changes, and started again.
+    /// They are stopped while the last changes are copied, and then started again.
     Stop,
     /// They keep running. Files that they write meanwhile may be incomplete.
     Run,
@@ -80,7 +82,7 @@ pub struct BackupHistory {
     pub last_good: Option<BackupResult>,
     /// Last failure, unless a backup was successful since.
     pub failure: Option<BackupResult>,
-    /// Times of the schedule up to this one need no backup any more.
+    /// Scheduled times up to this one are done, and need no further attempt.
     pub handled_until: Timestamp,
     /// Number of failed attempts for the times after `handled_until`.
     pub attempts: u32,

@@ -1,5 +1,5 @@
-//! Rebalancing: the moves that even out the load of the nodes, and what the cluster does by itself. (Since
-//! feature level 6.)
+//! Rebalancing: moves of tasks that even out the load of the nodes, and the settings for automatic moves.
+//! (Since feature level 6.)
 
 use super::is_default;
 use crate::ids::{Millis, NodeId, TaskId};
@@ -14,7 +14,7 @@ pub struct BalanceSettings {
     /// if only users rebalance.
     #[serde(skip_serializing_if = "is_default")]
     pub stable_time: Option<Millis>,
-    /// True if it is a problem that the tasks of a node would find no place after its loss.
+    /// True if users are warned about each node whose tasks would not fit on the other nodes if it failed.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_node_loss: bool,
 }
@@ -24,8 +24,8 @@ pub struct BalanceSettings {
 pub struct RebalanceMove {
     /// Running task.
     pub task: TaskId,
-    /// Newest task of its slot at the time of the plan. A move is only made while there is no newer one, and
-    /// so only once.
+    /// Newest task of the slot when the move was planned. The move is made only if the slot has no newer
+    /// task, so a repeated command does not move it twice.
     pub newest: TaskId,
     /// Node of the successor.
     pub to: NodeId,
@@ -56,5 +56,5 @@ impl RebalanceGoal {
     }
 }
 
-/// Time after which a successor that cannot take over is given up.
+/// Time after which a move is given up if the new task has not taken over the slot.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);

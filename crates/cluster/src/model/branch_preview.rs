@@ -12,8 +12,8 @@ pub fn find_preview_label<'a>(source: &str, stack: &'a str) -> Option<&'a str> {
     stack.strip_prefix(source)?.strip_prefix(PREVIEW_MARK)
 }
 
-/// Returns the text that a preview puts before the host names of the main stack. With the label alone, a
-/// branch named `api` would get the requests for api.example.org.
+/// Returns the text that a preview puts before the host names of the main stack. If the prefix were only the
+/// label, a branch named `api` would get the requests for api.example.org.
 pub(crate) fn name_host_prefix(label: &str) -> String {
     format!("preview-{label}.")
 }

@@ -1,4 +1,5 @@
-//! Canaries: the first tasks of an update, which get a share of the requests until the update is promoted.
+//! Canaries: the first tasks of an update, which get a share of the requests while the old version still
+//! runs. If they work, the update is *promoted*, and replaces the remaining tasks.
 
 use super::{Mode, NetworkMode, PortMode, RolloutState, Service, ServiceSpec, Task};
 use crate::error::InvalidValue;
@@ -42,7 +43,9 @@ impl Canary {
     /// If the share cannot be kept, or both versions cannot run at the same time.
     pub fn check(&self, spec: &ServiceSpec) -> Result<(), InvalidValue> {
         let container = &spec.template.container;
-        let has_own_entrance = container.network_mode == NetworkMode::Host
+        // Clients reach such a container directly, so no load balancer can divide the requests between the
+        // versions.
+        let is_reached_directly = container.network_mode == NetworkMode::Host
             || container.ports.iter().any(|port| port.mode == PortMode::Host)
             || container.shared_namespaces.network.is_some()
             || container.networks.values().any(|network| network.address.is_some());
@@ -50,7 +53,7 @@ impl Canary {
             "the share must be at most 50%"
         } else if !matches!(spec.mode, Mode::Replicated { .. }) {
             "is only possible with mode: replicated"
-        } else if has_own_entrance {
+        } else if is_reached_directly {
             "the cluster cannot divide the requests of a service with a fixed address, a port of its node, or the network of \
              its node or of another service; use a route, or a port on every node"
         } else if self.blue_green && container.writes_data() {
@@ -61,14 +64,16 @@ impl Canary {
         Err(InvalidValue(reason.to_owned()))
     }
 
-    /// Returns the number of canaries for a service with this number of replicas. A canary that writes data
-    /// takes the place of an old task, and one of these has to remain.
+    /// Returns the number of canaries for a service with this number of replicas: their share, rounded up,
+    /// and at least one. A canary that writes data cannot run beside the old task of its slot, and replaces
+    /// it. One old task has to remain, so the result is then at most `replicas - 1`.
     #[must_use]
     pub fn count_tasks(&self, replicas: u32, writes_data: bool) -> u32 {
         let percent = if self.blue_green { 100 } else { self.share };
         let tasks =
             u32::try_from((u64::from(replicas) * u64::from(percent)).div_ceil(100)).unwrap_or(replicas);
-        tasks.max(1).min(replicas.saturating_sub(writes_data.into()))
+        let max_tasks = if writes_data { replicas.saturating_sub(1) } else { replicas };
+        tasks.max(1).min(max_tasks)
     }
 }
 
@@ -81,7 +86,8 @@ pub enum CanaryVerdict {
     Passed,
     /// The service returns to its previous version.
     Failed,
-    /// The canary has failed, but its author may not return to the previous version. The update pauses.
+    /// The canary has failed, but the user who deployed the service lacks the right to return to the previous
+    /// version. The update pauses.
     Stuck,
 }
 

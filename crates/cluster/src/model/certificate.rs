@@ -1,4 +1,4 @@
-//! Holders of certificates, and the rotation of the certificate authority. (Since feature level 5.)
+//! Holders of certificates, and the rotation of the certificate authority (CA). (Since feature level 5.)
 
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub enum HolderRole {
     Agent,
     /// Registry.
     Registry,
-    /// Holder of an `admin.json`.
+    /// Holder of an `admin.json`, the file with an admin's credentials.
     Admin,
     /// Holder of an account.
     User,
@@ -53,7 +53,7 @@ pub struct NewAuthority {
     pub ca_cert: String,
     /// Private key, PEM.
     pub ca_key: String,
-    /// Hash of the certificate, as in tokens.
+    /// Hash of the certificate, in the form in which join tokens name their CA.
     pub hash: String,
     /// Hash of the authority that it replaces.
     pub replaced_hash: String,

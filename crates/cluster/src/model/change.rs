@@ -19,10 +19,12 @@ pub struct ChangeRecord {
     pub numbers: Vec<u64>,
     /// State of the service before these changes.
     pub baseline: Baseline,
-    /// Time at which a rollback has restored the template of a job without running it.
+    /// Set if a rollback has restored the earlier template of a job: the time of that rollback. The job does
+    /// not run again for it.
     pub skipped_since: Option<Timestamp>,
-    /// Consecutive changes that have led to the baseline, oldest first. Other services may not have finished
-    /// them, so a rollback can still undo them. Empty after a rollback.
+    /// Consecutive changes that this service has completed, and that have led to the baseline, oldest first.
+    /// Other services of these changes may still be updating, so a rollback of the stack can still undo them.
+    /// Empty after a rollback.
     pub finished: Vec<FinishedChange>,
 }
 
@@ -50,7 +52,7 @@ pub enum Baseline {
     Unknown,
     /// The service did not exist.
     Absent,
-    /// The service had this template version.
+    /// The service ran this template version.
     Running(u64),
     /// The tasks of this template version had completed.
     Completed(u64),

@@ -4,7 +4,8 @@ use super::{ContainerSpec, MountKind};
 use crate::docker_socket::is_cluster_socket;
 use std::path::Path;
 
-/// Label of a container or service with the highest role that it has through Docker's socket.
+/// Label of a container or service that limits its rights through the socket. The value is a role, such as
+/// `view`.
 pub const ROLE_LABEL: &str = "wharf.role";
 
 /// Returns whether a container mounts the socket of the cluster's endpoint of Docker's API.

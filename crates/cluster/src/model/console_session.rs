@@ -5,7 +5,8 @@ use super::HolderRole;
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Login of a browser, or a link that gives one. It has the present rights of its holder.
+/// Login of a browser, or a one-time link for such a login. It belongs to the holder of a certificate, and
+/// has the rights that this holder has at the time of each request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsoleSession {
     /// SHA-256 of the random secret in the cookie or the link, in hexadecimal digits.

@@ -127,16 +127,16 @@ pub struct ContainerSpec {
     /// CSI driver of which the container is a plugin. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_driver: Option<CsiDriver>,
-    /// Id of the account whose rights the container has through Docker's socket; `None` for an admin's. Only
-    /// controllers set it. (Since feature level 5.)
+    /// Id of the account whose rights the container has if it mounts the socket of the cluster's Docker API;
+    /// `None` if it has an admin's rights. Only controllers set it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub socket_account: Option<String>,
-    /// True if the container is in the network `ingress` also without published ports, because proxies of
-    /// other nodes have no other way to it. The leader sets this. (Since feature level 5.)
+    /// True if the container joins the network `ingress` even without published ports, because the reverse
+    /// proxies of other nodes could not reach it otherwise. The leader sets this. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub joins_ingress: bool,
-    /// Versions of the project's files with which the sources of bind mounts begin if a node does not have
-    /// them, by the target of the mount. (Since feature level 6.)
+    /// Initial content of bind mounts: maps the target of a mount to a version of the Compose project's
+    /// files. A node that lacks the mount's source creates it from these files. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub initial_files: BTreeMap<String, String>,
 }
@@ -271,6 +271,7 @@ impl Mount {
                 let source = Path::new(source);
                 let is_socket = source.extension().is_some_and(|extension| extension == "sock");
                 let is_kernel_path = ["/proc", "/sys", "/dev"].iter().any(|root| source.starts_with(root));
+                // `/dev/shm` is an exception, because it holds ordinary files.
                 !is_socket && (!is_kernel_path || source.starts_with("/dev/shm"))
             }
             MountKind::Tmpfs { .. } | MountKind::Project { .. } => false,
@@ -346,8 +347,8 @@ pub enum MountKind {
         #[serde(default, skip_serializing_if = "is_default")]
         options: Vec<String>,
     },
-    /// File or directory of the stack's project, which each node gets from the cluster. It is always
-    /// read-only. (Since feature level 6.)
+    /// File or directory of the stack's project (the directory of its Compose file), which each node gets
+    /// from the cluster. It is always read-only. (Since feature level 6.)
     Project {
         /// Path relative to the project's directory, for users.
         source: String,

@@ -50,8 +50,8 @@ pub struct ClusterInfo {
     /// Running rotation of the authority. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotation: Option<Box<Rotation>>,
-    /// Hash of the first authority, once it was replaced. Docker's API derives the cluster's id from it.
-    /// (Since feature level 5.)
+    /// Hash of the cluster's first certificate authority; empty until a rotation replaces it. Docker's API
+    /// derives the cluster's id from it, so that id survives rotations. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub first_authority: String,
     /// Times at which the state was restored from a backup, the oldest first. (Since feature level 6.)
@@ -66,8 +66,9 @@ pub struct ClusterInfo {
     /// Range from which networks get their subnets, unless it is the default. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub subnet_pool: Option<super::Subnet>,
-    /// Identities without which the last rotation has ended, by role and id, each with the time at which it
-    /// had got its credentials. (Since feature level 6.)
+    /// Identities that are locked out, because the last rotation of the authority ended before they had a new
+    /// certificate. The keys are role and id. The value is the time at which the identity got its
+    /// credentials, so the entry no longer matches once it gets new ones. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>>,
 }

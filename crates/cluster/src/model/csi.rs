@@ -14,7 +14,7 @@ pub const CSI_DIR: &str = "/csi";
 /// Name of the socket in [`CSI_DIR`].
 pub const CSI_SOCKET: &str = "csi.sock";
 
-/// Place of a node or a volume in the words of a driver, such as `zone=a`. CSI calls the entries segments.
+/// Location of a node or a volume as a driver describes it, such as `zone=a`. CSI calls the entries segments.
 pub type Topology = BTreeMap<String, String>;
 
 /// Marks a container as a plugin of a CSI driver.
@@ -26,7 +26,8 @@ pub struct CsiDriver {
     pub role: CsiRole,
 }
 
-/// Part of a driver. Many programs claim both parts whatever their options are, so users have to name it.
+/// Part of a driver that a plugin provides. Many drivers advertise both parts however they are configured, so
+/// users have to declare it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CsiRole {
     /// Both parts.
@@ -131,8 +132,8 @@ impl CsiSpec {
     }
 }
 
-/// Progress of a driver's volume. Each call that changes something is recorded here before it is made. So a
-/// new leader knows what it may have to undo.
+/// Replicated record of a driver's volume. Each call that changes something in the driver is recorded here
+/// before it is made, so a new leader knows what it may have to undo.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsiVolume {
     /// Distinguishes the volume from earlier and later ones with its name.
@@ -145,7 +146,7 @@ pub struct CsiVolume {
     pub attachments: BTreeMap<NodeId, CsiAttachment>,
     /// Snapshots, by the names that users know.
     pub copies: BTreeMap<String, CsiCopy>,
-    /// Nodes for which the driver has had no room.
+    /// Nodes for which the driver has reported a lack of capacity.
     pub refusals: BTreeMap<NodeId, CsiRefusal>,
     /// Last errors of the calls that are still needed, by their purpose.
     pub failures: BTreeMap<String, String>,
@@ -158,9 +159,10 @@ pub struct CsiObject {
     pub key: String,
     /// Kind and first content.
     pub origin: CsiOrigin,
-    /// Place for which it was requested; `None` if it certainly was not created.
+    /// Location for which the object was requested. `None` means that the driver has certainly not created
+    /// it.
     pub requested: Option<Topology>,
-    /// The driver's answer.
+    /// The driver's answer; `None` until the object is known to exist.
     pub handle: Option<CsiHandle>,
 }
 
@@ -211,8 +213,8 @@ pub struct CsiAttachment {
     pub node_name: String,
     /// The driver's id of the node.
     pub node_id: String,
-    /// Key of the attached volume. A restore gives the volume another storage while a lost node still has the
-    /// previous one.
+    /// `CsiObject::key` of the attached volume. It can differ from that of `CsiVolume::storage`: a restore
+    /// replaces the storage, while a node that is down still has the previous one attached.
     pub key: String,
     /// The driver's id of this volume.
     pub volume_id: String,
@@ -220,17 +222,17 @@ pub struct CsiAttachment {
     pub tasks: BTreeSet<TaskId>,
     /// Time at which the last of them ended.
     pub last_used: Timestamp,
-    /// True if the driver was asked to attach the volume, and has not confirmed the reverse.
+    /// True if the driver was asked to attach the volume, and has not confirmed a detach since.
     pub needs_detach: bool,
     /// Values that the driver needs for mounting; `None` until the volume is attached.
     pub context: Option<BTreeMap<String, String>>,
-    /// True if the node was asked to mount the volume, and has not confirmed the reverse.
+    /// True if the node was asked to mount the volume, and has not confirmed an unmount since.
     pub needs_unmount: bool,
     /// Task and process id of the plugin that has mounted the volume for all of `tasks`.
     pub mounted_by: Option<(TaskId, u32)>,
     /// True if the attachment has to end before the node gets the volume again.
     pub is_leaving: bool,
-    /// True if a user has declared that the machine is off, so that its mount writes nothing.
+    /// True if a user has declared that the node is powered off, so its mount can no longer write.
     pub is_given_up: bool,
 }
 
@@ -256,9 +258,10 @@ pub struct CsiCopy {
 /// State of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CsiCopyState {
-    /// A job waits for it. It is deleted if the job ends without keeping it.
+    /// An operation of the leader, such as a backup, waits for it. It is deleted if that operation ends
+    /// without keeping it.
     Pending,
-    /// The driver has refused it for this reason, which the job has yet to read.
+    /// The driver has refused it for this reason, which the waiting operation has yet to read.
     Refused(String),
     /// It stays until a user removes it or the volume.
     Kept,
@@ -266,7 +269,7 @@ pub enum CsiCopyState {
     Removing,
 }
 
-/// Answer of a driver that it has no room for a volume on or near a node.
+/// Answer of a driver that it lacks the capacity for a volume on or near a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsiRefusal {
     /// The driver's message.

@@ -4,7 +4,8 @@
 use super::is_default;
 use serde::{Deserialize, Serialize};
 
-/// User or admin in whose name the cluster acts, with the rights that this user has at that time.
+/// User or admin on whose behalf the cluster acts. Each action is checked against the rights that this user
+/// has at the time of the action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delegate {
     /// Name for people.

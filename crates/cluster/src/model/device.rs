@@ -1,5 +1,7 @@
-//! Devices that tasks reserve, such as GPUs, named as in the CDI specifications of the nodes. Chooses devices
-//! for a task.
+//! Devices that tasks reserve, such as GPUs, and the choice of devices for a task.
+//!
+//! Names follow the Container Device Interface (CDI): `nvidia.com/gpu=0` is device `0` of the *kind*
+//! `nvidia.com/gpu`. A task gets a whole device or a *share* of it, which is counted in thousandths.
 
 use super::is_default;
 use crate::error::Obstacle;
@@ -39,7 +41,8 @@ impl NodeDevice {
         full_kind == kind || full_kind.rsplit('/').next() == Some(kind)
     }
 
-    /// Returns the thousandths that are left if tasks have reserved `used` of them.
+    /// Returns the thousandths that are left if tasks have reserved `used` of them. A device for several
+    /// tasks has 1000 for each of them.
     #[must_use]
     pub fn find_free_part(&self, used: u64) -> u64 {
         (u64::from(self.tasks) * u64::from(WHOLE_DEVICE)).saturating_sub(used)
@@ -64,7 +67,7 @@ pub enum DeviceRequest {
     },
     /// Device with this full name.
     Named(String),
-    /// Parts of devices, whose rest other tasks may use. (Since feature level 6.)
+    /// Shares of devices. Other tasks may use the remainder. (Since feature level 6.)
     Shared {
         /// Kind, or the full name of one device.
         devices: String,
@@ -160,8 +163,8 @@ pub fn choose_devices(
     find_free_part: impl Fn(usize) -> u64,
 ) -> Result<Vec<(usize, u16)>, Obstacle> {
     let mut chosen: Vec<(usize, u16)> = Vec::new();
-    // Requests for one device, and then those for one vendor, come first, because other devices cannot
-    // satisfy them.
+    // The narrowest requests come first, so that a broad request does not take the only device that satisfies
+    // a narrow one. A kind with a vendor contains a slash.
     let mut requests = requests.to_vec();
     requests.sort_by_key(|request| match (request.is_named(), request.devices().contains('/')) {
         (true, _) => Specificity::OneDevice,
@@ -174,19 +177,22 @@ pub fn choose_devices(
         let mut matching: Vec<usize> =
             (0..devices.len()).filter(|position| request.accepts(&devices[*position])).collect();
         let Some(&first) = matching.first() else { return Err(Obstacle(format!("no device {name}"))) };
-        let has_room = |position: usize| find_free_part(position) >= u64::from(share);
+        let has_capacity = |position: usize| find_free_part(position) >= u64::from(share);
         if request.is_named() {
-            if !has_room(first) {
+            if !has_capacity(first) {
                 return Err(Obstacle(format!("device {name} is taken")));
             }
+            // If several requests name the same device, the task gets the largest of their shares.
             match chosen.iter_mut().find(|(position, _)| *position == first) {
                 Some((_, chosen_share)) => *chosen_share = share.max(*chosen_share),
                 None => chosen.push((first, share)),
             }
             continue;
         }
+        // A request for a kind takes devices that have enough capacity, and that no other request has chosen.
         let wanted = request.count().map_or(matching.len(), |count| count as usize);
-        matching.retain(|position| has_room(*position) && chosen.iter().all(|(other, _)| other != position));
+        matching
+            .retain(|position| has_capacity(*position) && chosen.iter().all(|(other, _)| other != position));
         if matching.len() < wanted {
             return Err(Obstacle(format!("not enough free devices {name}")));
         }

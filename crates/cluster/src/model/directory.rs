@@ -14,7 +14,8 @@ const SYSTEM_DIRECTORIES: [&str; 13] = [
     "/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc", "/run", "/sbin", "/sys", "/usr",
     "/var/run",
 ];
-/// Directories that every node has, too, but whose subdirectories may belong to a task.
+/// Directories that every node has, too. They themselves belong to the node, but their subdirectories may
+/// belong to a task.
 const SHARED_ROOTS: [&str; 4] = ["/", "/tmp", "/var/log", "/var/tmp"];
 
 /// Bind mount of a slot. Each slot has its own data, also if several slots have the same path.
@@ -69,13 +70,14 @@ impl fmt::Display for SlotDirectory {
 
 impl Mount {
     /// Returns the source of a bind mount that may contain data of the task: the task may write to it, and it
-    /// is not a directory that every node has. Only the node knows whether it is a directory, and on its own
-    /// disk.
+    /// is not a system directory. The result is only a possibility, because only the node knows whether the
+    /// path is a directory on its own disk.
     #[must_use]
     pub fn data_directory(&self) -> Option<&str> {
         if self.holds_writable_data() { self.find_possible_data() } else { None }
     }
 
+    /// Returns the source of a bind mount, unless it is a system directory or differs for each task.
     fn find_possible_data(&self) -> Option<&str> {
         let MountKind::Bind { source, .. } = &self.kind else { return None };
         let path = Path::new(source);

@@ -1,6 +1,6 @@
-//! Values of the environment that must stay secret. A spec has only marks for them, such as
-//! `<encrypted:PASSWORD>`. A secret of the service has the values, and the agent inserts them when it
-//! prepares a container.
+//! Environment values that must stay secret. In a spec, such a value is replaced by a *mark*, such as
+//! `<encrypted:PASSWORD>`. The values are stored in a secret of the service, and the agent inserts them when
+//! it prepares a container.
 
 use super::file::{FileKind, FileUse};
 use std::collections::BTreeMap;
@@ -28,6 +28,7 @@ pub fn format_mark(name: &str) -> String {
 /// Replaces the marks in a text. `find` gets the name of each one. A mark stays if `find` has no replacement
 /// for it.
 pub fn replace_marks(text: &str, mut find: impl FnMut(&str) -> Option<String>) -> String {
+    // `a<encrypted:X>b` is split into `a` and `X>b`: each part but the first begins with the name of a mark.
     let mut parts = text.split(MARK_START);
     let mut result = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -39,13 +40,15 @@ pub fn replace_marks(text: &str, mut find: impl FnMut(&str) -> Option<String>) -
     result
 }
 
-/// Replaces the marks in a text by their values, and subtracts the sizes of these from `budget`. Returns
-/// `None` if it is used up: a short text can repeat a long value very often.
+/// Replaces the marks in a text by their values, and subtracts the bytes of the inserted values from
+/// `budget`. Returns `None` if they exceed it. The budget is needed because a short text can repeat a long
+/// value very often.
 pub fn insert_marked_values(
     text: &str,
     values: &BTreeMap<String, String>,
     budget: &mut usize,
 ) -> Option<String> {
+    // `None` once the budget is exceeded. No further value is copied then.
     let mut remaining = Some(*budget);
     let result = replace_marks(text, |name| {
         let value = values.get(name)?;
@@ -56,7 +59,8 @@ pub fn insert_marked_values(
     Some(result)
 }
 
-/// Returns the content of the secret with these values, by the names of their marks. Neither may contain NUL.
+/// Returns the content of the secret that stores `values`: the name and the value of each mark, each followed
+/// by NUL. Names and values must not contain NUL.
 #[must_use]
 pub fn encode_marked_values(values: &BTreeMap<String, String>) -> Vec<u8> {
     values.iter().flat_map(|(name, value)| format!("{name}\0{value}\0").into_bytes()).collect()

@@ -10,7 +10,7 @@ pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
 const OPEN: &str = "{{";
 const CLOSE: &str = "}}";
 
-/// Placeholder, by the value that replaces it.
+/// Placeholder that Swarm supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field<'a> {
     /// `.Service.ID`
@@ -170,8 +170,8 @@ pub fn names_task(text: &str) -> bool {
     has_placeholder(text) && parse_parts(text).is_ok_and(|parts| parts.iter().any(is_task))
 }
 
-/// Expands a string. A string with an unknown placeholder or value is not changed, because programs have
-/// their own templates.
+/// Expands the placeholders in a string. If one of them is unsupported or has no value, the whole string
+/// stays unchanged, because it may be a template of the container's program.
 #[must_use]
 pub fn expand<'a>(text: &'a str, context: &TaskContext<'_>) -> Cow<'a, str> {
     if !has_placeholder(text) {
@@ -209,17 +209,20 @@ pub fn expand_volume_names<'a>(
     })
 }
 
-/// Returns whether a volume name with placeholders can expand to `volume`. Only with `allow_empty` can
-/// placeholders expand to nothing, such as the placeholder of an empty label. Below feature level 4, this
-/// case is ignored.
+/// Returns whether a volume name with placeholders may expand to `volume`. Only the text before the first
+/// placeholder and after the last one is compared, so `db-{{.Task.Slot}}-data` matches `db-*-data`.
+///
+/// `allow_empty` is true if the placeholders may expand to nothing, as that of an empty label does. Callers
+/// pass false below feature level 4.
 #[must_use]
 pub fn may_expand_to(name: &str, volume: &str, allow_empty: bool) -> bool {
     let (Some(first), Some(last)) = (name.find(OPEN), name.rfind(CLOSE)) else { return name == volume };
-    // `max` prevents an overlap if closing braces come before the first opening ones.
     let before = &name[..first];
+    // `max` prevents an overlap if closing braces come before the first opening ones.
     let mut after = &name[(last + CLOSE.len()).max(first)..];
     if allow_empty && before.is_empty() {
-        // `expand_volume_name` removes these characters at the start of a name.
+        // With empty placeholders, `after` begins the name, and `expand_volume_name` removes these characters
+        // there.
         after = after.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
     }
     let min_length = before.len() + after.len() + usize::from(!allow_empty);
@@ -264,7 +267,9 @@ pub fn expand_container<'a>(
             *text = expanded;
         }
     };
-    spec.environment.values_mut().chain(&mut spec.hostname).for_each(expand_text);
+    for text in spec.environment.values_mut().chain(&mut spec.hostname) {
+        expand_text(text);
+    }
     for mount in &mut spec.mounts {
         expand_text(&mut mount.target);
         match &mut mount.kind {

@@ -22,7 +22,8 @@ pub struct ImagePolicy {
     pub interval: Millis,
     /// Time for which the cluster must have known an image.
     pub min_age: Millis,
-    /// Expression of cron with the minutes in which an update may begin; empty for all.
+    /// Maintenance window: a cron expression for the minutes in which an update may begin; empty for any
+    /// time.
     pub window: String,
     /// Time zone of the window; empty for UTC.
     pub time_zone: String,
@@ -56,9 +57,10 @@ impl Default for ImagePolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageLabels {
-    /// True if Watchtower's labels count.
+    /// True if the labels of Watchtower, a tool that updates Docker containers, are obeyed.
     pub reads_watchtower: bool,
-    /// Label by which Shepherd selects services, as `KEY` or `KEY=VALUE`; empty for none.
+    /// Label that selects services, as `KEY` or `KEY=VALUE`; empty for none. Shepherd, which updates the
+    /// services of Docker Swarm, has such a filter.
     pub filter: String,
     /// Policy of the services with such labels.
     pub policy: ImagePolicy,
@@ -79,15 +81,15 @@ pub struct ImageHistory {
     /// Images that a rollback or a user has taken away, oldest first. The cluster does not install them
     /// again.
     pub skipped: Vec<String>,
-    /// Image that a user has chosen last; may be empty if the service still has it.
+    /// Image that a user has chosen last. It may be empty as long as the service still runs that image.
     pub declared: String,
-    /// Last update by the cluster since then. It may have been rolled back.
+    /// Last automatic update since a user chose `declared`. It may have been rolled back.
     pub installed: Option<InstalledImage>,
     /// Higher tag or new image that is not a candidate. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub excluded: Option<ExcludedImage>,
-    /// Label of an image because of which candidates are only reported; may be empty. (Since feature level
-    /// 7.)
+    /// Name of a label in the running or a new image that forbids automatic updates, so that candidates are
+    /// only reported; empty if there is none. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub restraining_label: String,
 }
@@ -108,7 +110,7 @@ pub enum Exclusion {
     MissingPlatform(String),
     /// It was built this number of days before the running image.
     Older(u64),
-    /// Its tag is written in another way.
+    /// Its tag has another form than the service's tag, such as `1.3` for `1.2-alpine`.
     OtherForm,
 }
 
@@ -118,7 +120,8 @@ pub enum Exclusion {
 pub struct ImageFindings {
     /// New images, the best first.
     pub images: Vec<String>,
-    /// For some of them, an earlier candidate that is the same on the service's platforms. They have its age.
+    /// Maps a new image to an earlier candidate that is the same on the service's platforms. The new image
+    /// inherits the age of that candidate.
     pub predecessors: BTreeMap<String, String>,
     /// See [`ImageHistory::excluded`].
     pub excluded: Option<ExcludedImage>,
@@ -135,7 +138,7 @@ pub struct ImageCandidate {
     pub seen: Timestamp,
 }
 
-/// Step that fails again and again.
+/// Repeated failure of a check, or of the backup before an update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSetback {
     /// Time of the first failure.
@@ -170,7 +173,8 @@ pub enum ImageCheckResult {
     Unanswered(String),
     /// The backup before an update has failed for this reason.
     Postponed(String),
-    /// The check has found more than a list of new images. (Since feature level 7.)
+    /// The check has succeeded. Unlike `Found`, this also has the details of `ImageFindings`. (Since feature
+    /// level 7.)
     Examined(Box<ImageFindings>),
 }
 
@@ -186,12 +190,12 @@ pub struct ImageParts<'a> {
 }
 
 impl<'a> ImageParts<'a> {
-    /// Splits a name. One without a tag means `latest`.
+    /// Splits a name such as `host:5000/app:1.2@sha256:ab12`. A name without a tag means `latest`.
     #[must_use]
     pub fn split(image: &'a str) -> Self {
         let (name, digest) =
             image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-        // The colon before the port of a registry has a slash after it.
+        // If a slash follows the last colon, as in `host:5000/app`, the colon begins a port and not a tag.
         match name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
             Some((repository, tag)) => ImageParts { repository, tag, digest },
             None => ImageParts { repository: name, tag: "latest", digest },

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// Kernel settings of a container besides [`super::Resources`]. `None` and 0 leave the kernel's default.
 ///
-/// New settings of containers belong here. The client, the controllers and the preview pass this struct on as
-/// a whole.
+/// Add new settings of containers here: the client and the controllers pass this struct on as a whole, so a
+/// new field needs few other changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KernelSettings {
@@ -37,9 +37,10 @@ pub struct KernelSettings {
 }
 
 impl KernelSettings {
-    /// Returns the level that a controller must support to read these settings. All fields are listed, so
-    /// that the compiler reports each new one. It needs `#[serde(skip_serializing_if = "is_default")]`, and
-    /// the newest level if it is set.
+    /// Returns the feature level that a controller must support to read these settings.
+    ///
+    /// The body lists all fields, so that a new field causes a compile error here. Give that field
+    /// `#[serde(skip_serializing_if = "is_default")]`, and return the newest level if it is set.
     #[must_use]
     pub fn level(&self) -> Level {
         let KernelSettings {

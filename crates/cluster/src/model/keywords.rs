@@ -32,6 +32,8 @@ pub trait Keyword: Sized + Clone + PartialEq + 'static {
     }
 }
 
+/// Implements `Keyword` and `Display` for an enum. The arguments are the type, the value of an empty text,
+/// and each value with its keyword.
 macro_rules! keywords {
     ($type:ty, $default:expr, $($value:expr => $keyword:literal),+ $(,)?) => {
         impl Keyword for $type {
