@@ -17,6 +17,7 @@ impl StackSpec {
     pub fn level(&self) -> Level {
         let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
         let services = services.values().map(ServiceSpec::level);
+        // A project needs feature level 6. Only services and volumes can need more.
         if !project.is_empty() {
             return services.chain(volumes.values().map(VolumeSpec::level)).fold(Level::SIXTH, Level::max);
         }
@@ -206,19 +207,17 @@ impl ServiceSpec {
         if !allowed_sources.is_empty() || template.container.level() == Level::SEVENTH {
             return Level::SEVENTH;
         }
-        if canary.is_some() {
-            return Level::SIXTH;
-        }
-        if author.is_some() || schedule.as_ref().is_some_and(|schedule| schedule.suspended) {
-            return Level::SIXTH;
-        }
-        if template.placement.priority != 0 || !template.placement.affinities.is_empty() {
-            return Level::SIXTH;
-        }
-        if image_policy.is_some() {
-            return Level::SIXTH;
-        }
-        if scale.is_some() || !parameters.is_empty() {
+        let sixth_level_features = [
+            canary.is_some(),
+            author.is_some(),
+            schedule.as_ref().is_some_and(|schedule| schedule.suspended),
+            template.placement.priority != 0,
+            !template.placement.affinities.is_empty(),
+            image_policy.is_some(),
+            scale.is_some(),
+            !parameters.is_empty(),
+        ];
+        if sixth_level_features.contains(&true) {
             return Level::SIXTH;
         }
         if schedule.is_some() || declared_by.is_some() {
@@ -239,8 +238,12 @@ impl ServiceSpec {
     /// Removes settings that controllers of `level` do not support, if the service works without them.
     pub fn lower_to(&mut self, level: Level) {
         if level < Level::SEVENTH {
-            // Agents are upgraded after the controllers, and earlier ones confine no container.
-            self.template.container.isolation.apparmor.take_if(|name| name == super::APPARMOR_UNCONFINED);
+            // Agents are upgraded after the controllers, so they are older too. Such agents apply no AppArmor
+            // profile, which is what `unconfined` asks for.
+            let apparmor = &mut self.template.container.isolation.apparmor;
+            if apparmor.as_deref() == Some(super::APPARMOR_UNCONFINED) {
+                *apparmor = None;
+            }
         }
         if level < Level::FIFTH {
             self.update.chose_default_monitor = false;
@@ -376,7 +379,8 @@ fn find_health_check_level(check: &HealthCheck) -> Level {
     }
 }
 
-/// Returns feature level 1 for specs without newer fields, else feature level 3, which introduced them.
+/// Returns feature level 1 if the value `is_plain`, which means that it uses no field of feature level 3.
+/// Otherwise returns level 3.
 fn first_or_third_level(is_plain: bool) -> Level {
     if is_plain { Level::FIRST } else { Level::THIRD }
 }

@@ -14,14 +14,14 @@ use std::borrow::Cow;
 /// Separates the local name from the name of the node.
 pub const SEPARATOR: char = '@';
 
-/// Returns the name in the cluster of what users of a node call `name`.
+/// Returns the cluster's name for the object that users of `node` call `name`: `web@a1`.
 #[must_use]
 pub fn stored_name(name: &str, node: &str) -> String {
     format!("{name}{SEPARATOR}{}", clean_node_name(node))
 }
 
-/// Replaces characters of a host name that names of volumes cannot contain. They are also names of
-/// directories.
+/// Replaces the characters of a node's name that the name of a volume cannot contain, because that is also
+/// the name of a directory.
 fn clean_node_name(node: &str) -> Cow<'_, str> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if node.chars().all(is_valid) { node.into() } else { node.replace(|c| !is_valid(c), "-").into() }
@@ -51,9 +51,10 @@ pub fn shown_name<'a>(name: &'a str, node: &str) -> &'a str {
     if is_created_on(name, node) { local_name(name) } else { name }
 }
 
-/// Returns the stack whose services the containers of a service find first when they look up a name. The
-/// containers that users of one node have created are like a stack of their own: in a network that connects
-/// nodes, `db` is the container `db` of the same node, if there is one.
+/// Returns the stack in which the containers of a service first look up a DNS name. This is the service's own
+/// stack, but the containers that were created at one node's socket form a stack of their own, such as
+/// `run@a1`. So in a network that spans nodes, `db` resolves to the container `db` of the same node, if there
+/// is one.
 #[must_use]
 pub fn find_naming_stack(service: &ServiceName) -> String {
     let node = creating_node(&service.service);

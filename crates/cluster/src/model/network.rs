@@ -1,4 +1,10 @@
-//! Networks that connect tasks, on one node or across nodes.
+//! Networks that connect tasks, on one node or across nodes, and the layout of their addresses.
+//!
+//! ```text
+//! 10.1.0.0/16   virtual IPs of services   addresses of tasks
+//! overlay, CNI  10.1.0.0/20               10.1.16.0/24 on node 0, 10.1.17.0/24 on node 1, ...
+//! bridge        10.1.240.0/20             10.1.0.0/17 on every node
+//! ```
 
 use super::{Subnet, is_default};
 use crate::error::InvalidValue;
@@ -23,7 +29,7 @@ pub struct NetworkSpec {
     pub driver: NetworkDriver,
     /// True if containers cannot connect to the outside, and cannot be reached from there.
     pub internal: bool,
-    /// True if runs (`wharf run`) may join, and users may connect running tasks of other stacks.
+    /// True if containers of `wharf run` may join, and users may connect running tasks of other stacks.
     pub attachable: bool,
     /// True if containers also have IPv6 addresses.
     pub ipv6: bool,
@@ -78,6 +84,7 @@ impl NetworkDriver {
     /// bridge network uses its last sixteenth, because users choose task addresses from the beginning.
     #[must_use]
     pub fn service_subnet(self, subnet: Subnet) -> Subnet {
+        // `Subnet::new` returns the subnet that contains this address.
         let edge = match self {
             NetworkDriver::Overlay | NetworkDriver::Cni => subnet.network_address(),
             NetworkDriver::Bridge => subnet.last_address(),
@@ -85,8 +92,9 @@ impl NetworkDriver {
         Subnet::new(edge, subnet.prefix() + SERVICE_PREFIX_BITS)
     }
 
-    /// Returns the subnet of a network for the node with this number: a `/24`, or a sixteenth of the network
-    /// if that is smaller. A bridge network has the same subnet on each node: its first half.
+    /// Returns the subnet of a network for the node with this number, counted from 0: a `/24`, or a sixteenth
+    /// of the network if that is smaller. A bridge network has the same subnet on each node: its first half.
+    /// Returns `None` if the network is too small for that many nodes.
     #[must_use]
     pub fn node_subnet(self, subnet: Subnet, number: u32) -> Option<Subnet> {
         if number >= self.max_nodes(subnet) {
@@ -123,6 +131,7 @@ const SERVICE_PREFIX_BITS: u8 = 4;
 /// Longest prefix of a network. Each node then has addresses for five tasks.
 pub const MAX_NETWORK_PREFIX: u8 = 25;
 
+/// Returns the prefix length of each node's subnet in a network that spans nodes.
 fn node_subnet_prefix(subnet: Subnet) -> u8 {
     (subnet.prefix() + SERVICE_PREFIX_BITS).max(24)
 }

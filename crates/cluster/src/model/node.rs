@@ -5,8 +5,8 @@ use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// Label of a node with the destination at which `ssh` has reached its machine. It is only a hint: the
-/// machine's certificates say which node it is.
+/// Label of a node with the SSH destination, such as `root@host`, at which a client has reached its machine.
+/// It is only a hint: the certificates on the machine prove which node it is.
 pub const SSH_LABEL: &str = "wharf.ssh";
 
 /// Machine that runs an agent.
@@ -35,8 +35,8 @@ pub struct Node {
     pub encrypts_outside_site: bool,
 }
 
-/// Node that was removed from the cluster. A node without this record may have joined after the backup of a
-/// restored cluster.
+/// Node that was removed from the cluster. The record tells it apart from a node that is unknown because it
+/// joined after the backup from which the cluster was restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNode {
     /// Id, as in the node's certificate.
@@ -169,8 +169,8 @@ pub struct NodeDescription {
     /// Running containers of CSI drivers. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_plugins: Vec<CsiPlugin>,
-    /// Ports that every node should publish, but that programs of this node keep: `22/tcp`. (Since feature
-    /// level 6.)
+    /// Ports that every node should publish, but that other processes of this node occupy: `22/tcp`. (Since
+    /// feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub taken_ports: Vec<String>,
     /// True if the machine no longer has `address`, so that other nodes cannot reach it. (Since feature level
@@ -178,30 +178,34 @@ pub struct NodeDescription {
     #[serde(skip_serializing_if = "is_default")]
     pub address_lost: bool,
     /// Source address that a NAT gateway gives the node's connections to the controllers, if it differs from
-    /// `address`. Nodes outside of this gateway are in another site. (Since feature level 6.)
+    /// `address`. Nodes that are not behind this gateway are in another site (private network). (Since
+    /// feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub translated_address: String,
     /// Some of the ready nodes whose containers this node does not reach. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub unreached_nodes: Vec<NodeId>,
-    /// True if the agent can give containers the files of their project. (Since feature level 6.)
+    /// True if the agent can mount files of a Compose project, which it gets from the cluster. (Since feature
+    /// level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_project_files: bool,
     /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limits_sources: bool,
-    /// True if the agent can keep the writable paths of projects. (Since feature level 7.)
+    /// True if the agent supports volumes for the writable relative paths of a Compose project, such as
+    /// `./data`. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_directories: bool,
-    /// True if the node can be the writer or the standby of volumes with a standby. (Since feature level 7.)
+    /// True if the node can take part in the replication of volumes for failover, as the writer or as the
+    /// standby. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_standbys: bool,
     /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since
     /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub boot_id: String,
-    /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature
-    /// level 7.)
+    /// Subnets for which the machine has routes that do not lead to containers. New networks avoid them.
+    /// (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,
     /// Things that do not work on the node although it runs tasks, by topic. Each text names cause and

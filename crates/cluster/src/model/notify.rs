@@ -15,7 +15,7 @@ pub const MAX_WAITING_MESSAGES: usize = 200;
 /// Number of a target's last messages whose titles are kept.
 pub const MAX_SENT_MESSAGES: usize = 20;
 
-/// Receiver of messages, as a user has set it.
+/// Settings of a target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TargetSpec {
@@ -27,19 +27,20 @@ pub struct TargetSpec {
     pub url: Blob,
     /// Certificates of further trusted authorities, PEM.
     pub ca_pem: String,
-    /// Id of the account whose rights limit it; `None` if an admin has added it.
+    /// Name
     pub owner: Option<Arc<str>>,
-    /// Name of the admin who has added it, because it stays when that admin is removed. (Since feature level
-    /// 7.)
+    /// Name of the admin who has added the target. It is recorded because the target outlives the removal of
+    /// that admin. (Since feature level 7.)
     #[serde(skip_serializing_if = "String::is_empty")]
     pub added_by: String,
-    /// Stacks about which it gets messages. Empty for all, and for the cluster itself.
+    /// Stacks about which the target gets messages. If empty, it gets those about all stacks, and about the
+    /// cluster itself.
     pub stacks: Vec<StackPattern>,
     /// True if it gets no warnings.
     pub is_critical_only: bool,
     /// True if it also gets a message for each deployment.
     pub reports_deployments: bool,
-    /// If not 0, it gets no messages: its URL is called at this interval.
+    /// If not 0, the target is a heartbeat: it gets no messages, and its URL is called at this interval.
     pub interval: Millis,
 }
 
@@ -51,17 +52,18 @@ impl TargetSpec {
     }
 }
 
-/// Receiver of messages, with all that a new leader needs to continue.
+/// Target with its delivery state, from which a new leader continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NotifyTarget {
     /// Settings.
     pub spec: Arc<TargetSpec>,
-    /// Number of the last decision about its messages. No number is used twice.
+    /// Number of the last `NotifyChange::Update`, for compare-and-swap. No number is used twice.
     pub revision: u64,
-    /// Problems of which it was told, by their ids.
+    /// Problems that were reported to the target, by their ids.
     pub reported: OrdMap<String, ReportedProblem>,
-    /// Time of the last change of each subject that needs no further message.
+    /// For each subject, the time of the last change that has been handled. Only later changes cause a
+    /// message.
     pub deployed: OrdMap<ChangeSubject, Timestamp>,
     /// Messages that it has not accepted yet, the oldest first.
     pub waiting: Vector<Arc<Message>>,
@@ -150,7 +152,8 @@ pub struct ReportedProblem {
     pub is_critical: bool,
     /// Beginning.
     pub since: Timestamp,
-    /// Number of times that it has returned soon after its end.
+    /// Number of times that the problem has come back soon after its end. The end of such a flapping problem
+    /// is reported later.
     pub returns: u32,
     /// Time at which its end was reported.
     pub ended: Option<Timestamp>,
@@ -201,7 +204,8 @@ pub struct TargetUpdate {
     pub message: Option<Message>,
 }
 
-/// Time in which the beginning of some problems is not reported. An empty text matches all problems.
+/// Period in which new problems are not reported, if they match `problem`, `stack` and `node`. An empty field
+/// matches all problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Silence {
@@ -248,7 +252,8 @@ pub enum NotifyChange {
     Attempt {
         /// Name of the target.
         name: String,
-        /// Number of the message, or reason of the failure. A call and a test have the number 0.
+        /// Number of the delivered message, or reason of the failure. Heartbeats and test messages have the
+        /// number 0.
         result: Result<u64, String>,
     },
     /// Records that a message needs no repetition, although some recipients of a target refuse it. (Since

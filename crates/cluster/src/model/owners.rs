@@ -3,7 +3,7 @@
 //!
 //! The owner is the stack whose Compose file declares the object. An object that was created directly, for
 //! example with `docker volume create`, can name its stack in a label. All other objects belong to
-//! [`RUN_STACK`].
+//! [`RUN_STACK`], the stack of the containers of `wharf run` and `docker run`.
 
 use super::{
     Network, RUN_STACK, ServiceName, ServiceSpec, StoredFile, Volume, is_declared, local_name::creating_node,
@@ -23,12 +23,14 @@ pub fn find_labelled_stack(labels: &Labels) -> Option<&str> {
     STACK_LABELS.iter().find_map(|label| labels.get(*label)).map(String::as_str)
 }
 
-/// Returns the stack of an object with this name, declaring stack and labels.
+/// Returns the stack that owns an object. `stack` is the stack in the object's record, which counts unless it
+/// is `RUN_STACK`.
 #[must_use]
 pub fn find_owner<'a>(name: &str, stack: Option<&'a str>, labels: &'a Labels) -> &'a str {
     match stack {
         Some(declaring) if is_declared(stack) => declaring,
-        // Users of a node's socket have no roles, so their labels must not put objects into a stack.
+        // The object was created at the Docker socket of a node. Users of that socket have no roles in the
+        // cluster, so their labels must not put objects into a stack.
         _ if creating_node(name).is_some() => RUN_STACK,
         _ => find_labelled_stack(labels).unwrap_or(RUN_STACK),
     }

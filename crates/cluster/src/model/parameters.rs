@@ -19,7 +19,7 @@ pub type Values = BTreeMap<String, String>;
 /// Checks the name of a parameter.
 ///
 /// # Errors
-/// If a shell would not accept it as the name of a variable.
+/// If a shell would not accept it as the name of a variable, or it has more than 63 characters.
 pub fn check_parameter_name(name: &str) -> Result<(), InvalidValue> {
     let is_valid = name.len() <= MAX_NAME_LENGTH
         && name.starts_with(|c: char| !c.is_ascii_digit())
@@ -33,10 +33,13 @@ pub fn check_parameter_name(name: &str) -> Result<(), InvalidValue> {
     )))
 }
 
-/// Checks the values of a run. Errors do not quote them.
+/// Checks the names and values of a run's parameters. Errors do not quote the values, which may be secret.
 ///
 /// # Errors
-/// If they are too long, or would not reach the program unchanged.
+/// * If names and values together are too long.
+/// * If a name is invalid.
+/// * If a value would not reach the process unchanged: it contains a NUL byte, or the mark of an encrypted
+///   value.
 pub fn check_values(values: &Values) -> Result<(), InvalidValue> {
     let bytes: usize = values.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > MAX_VALUES_BYTES {
@@ -49,7 +52,8 @@ pub fn check_values(values: &Values) -> Result<(), InvalidValue> {
         if value.contains('\0') {
             return Err(InvalidValue(format!("the value of {name} contains a NUL byte")));
         }
-        // The agent would replace the mark by a secret of the job.
+        // The agent replaces a mark such as `<encrypted:PASSWORD>` in the environment, so the value would
+        // turn into a secret of the job.
         if value.contains(MARK_START) {
             return Err(InvalidValue(format!(
                 "the value of {name} contains \"{MARK_START}\", which is reserved for encrypted variables"

@@ -36,7 +36,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// Choice among suitable nodes.
     pub strategy: Strategy,
-    /// Importance. Tasks without room preempt those with a lower priority. (Since feature level 6.)
+    /// Priority. A task that fits on no node preempts tasks with a lower priority. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub priority: i32,
     /// Rules about the nodes of other services. (Since feature level 6.)
@@ -118,9 +118,9 @@ impl FromStr for NodeProperty {
     type Err = InvalidValue;
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
         // As in Swarm, only the names of labels are case-sensitive.
-        let labelled = |prefix: &str| {
-            let given = text.get(..prefix.len()).filter(|given| given.eq_ignore_ascii_case(prefix));
-            given.and(text.get(prefix.len()..)).filter(|key| !key.is_empty()).map(str::to_owned)
+        let label_after = |prefix: &str| {
+            let (beginning, key) = text.split_at_checked(prefix.len())?;
+            (beginning.eq_ignore_ascii_case(prefix) && !key.is_empty()).then(|| key.to_owned())
         };
         Ok(match text.to_ascii_lowercase().as_str() {
             "node.id" => NodeProperty::Id,
@@ -128,7 +128,7 @@ impl FromStr for NodeProperty {
             "node.platform.os" => NodeProperty::Os,
             "node.platform.arch" => NodeProperty::Architecture,
             "node.role" => NodeProperty::Role,
-            _ => match (labelled("node.labels."), labelled("engine.labels.")) {
+            _ => match (label_after("node.labels."), label_after("engine.labels.")) {
                 (Some(key), _) => NodeProperty::Label(key),
                 (_, Some(key)) => NodeProperty::EngineLabel(key),
                 _ => {

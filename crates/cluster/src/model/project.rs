@@ -9,7 +9,7 @@ use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Memory that the state needs for a content or a reference beside the data, in bytes.
+/// Estimate of the memory that the state needs for a stored entry or a reference besides its data, in bytes.
 const OVERHEAD_BYTES: u64 = 64;
 
 /// Chunk of a file, or listing of files. Its id is a keyed digest, and the id of a listing is the version of
@@ -26,15 +26,16 @@ pub struct ProjectContent {
 }
 
 impl ProjectContent {
-    /// Returns the bytes that count towards the limits.
+    /// Returns the bytes that count towards the storage limits: the plain size, and an overhead for the entry
+    /// itself and for each reference to a chunk.
     #[must_use]
     pub fn measure(&self) -> u64 {
         self.size.saturating_add(OVERHEAD_BYTES * (2 + self.parts.len() as u64))
     }
 }
 
-/// Record of a stack that has contents. Uploads come before the stack exists, and its tasks end after it.
-/// (Since feature level 6.)
+/// Record of a stack that has stored contents. It is separate from the stack, because files are uploaded
+/// before the stack exists, and tasks may still run after its removal. (Since feature level 6.)
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectRecord {
     /// Version of the project as it was last applied; empty if there is none.

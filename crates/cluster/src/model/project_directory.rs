@@ -13,19 +13,20 @@ use serde::{Deserialize, Serialize};
 pub struct DirectorySpec {
     /// Path relative to the project's directory: `./data`.
     pub path: String,
-    /// Time at which the volume gets its node.
+    /// Moment at which the volume is tied to a node.
     pub binding: Binding,
-    /// Volumes of a stack with the same group begin on the same node, because services need several of them.
-    /// Empty for none.
+    /// Volumes of a stack with the same group start on the same node, because some service mounts several of
+    /// them. Empty if the volume is in no group.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
-    /// Node that has had the directory before the stack. The volume's options mount it in place, and it gets
-    /// no files of the project.
+    /// Node on which the path already existed as a directory. The volume then mounts that directory in place,
+    /// and gets no files of the project.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node: Option<NodeId>,
 }
 
-/// Time at which a directory gets its node. Until then, each node makes its own copy of the project's files.
+/// Moment at which a directory is tied to one node. Until then, each node makes its own copy of the project's
+/// files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Binding {
     /// When a node reports that a container has written to it.
@@ -33,7 +34,7 @@ pub enum Binding {
     OnWrite,
     /// With its first task, like other volumes.
     AtStart,
-    /// Only global services use it, so each node keeps what its containers write.
+    /// Never. Only global services use the directory, so each node keeps what its own containers write.
     PerNode,
 }
 
@@ -51,11 +52,12 @@ pub struct DirectoryMount {
     /// project has none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: String,
-    /// Id that versions share if one replaces the other. A version removes only the files of its own lineage,
-    /// because a project from another place may lack files that are data.
+    /// Id that is shared by versions which replace each other. A new version deletes only the files that came
+    /// with its own lineage. A project from another checkout may lack files that are data, and must not
+    /// delete them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lineage: String,
-    /// True if the volume is a directory that its node has had before, see [`DirectorySpec::node`].
+    /// True if the volume mounts an existing directory of its node, see [`DirectorySpec::node`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_in_place: bool,
 }
@@ -97,7 +99,8 @@ impl Volume {
         self.spec.directory.as_ref()?.node
     }
 
-    /// Returns whether the volume is a directory that binds no task, because nothing has written to it.
+    /// Returns whether the volume is a directory that no container has written to, so its tasks may still run
+    /// on any node.
     #[must_use]
     pub fn is_unwritten_directory(&self) -> bool {
         self.find_binding() == Some(Binding::OnWrite) && self.nodes.is_empty()

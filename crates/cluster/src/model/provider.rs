@@ -1,4 +1,6 @@
-//! Providers of logins: issuers of OpenID Connect's identity tokens. (Since feature level 5.)
+//! Identity providers: issuers of OpenID Connect identity tokens, with which people and CI jobs log in. A
+//! *login* is the account that such a token creates. "Job" means a job of a CI system here. (Since feature
+//! level 5.)
 
 use super::{Account, Grant};
 use crate::error::InvalidValue;
@@ -26,7 +28,8 @@ pub struct Provider {
     pub issuer: String,
     /// Value that the claim `aud` must contain. People log in with it as the client's id.
     pub client_id: String,
-    /// Text that some providers require of programs on users' machines. Everybody can read it.
+    /// OAuth client secret, which some providers require even of programs on users' machines. It is not
+    /// confidential: everybody can read it.
     pub client_secret: String,
     /// Scopes that clients request besides `openid`.
     pub scopes: Vec<String>,
@@ -79,8 +82,11 @@ impl Provider {
         self.rules.iter().try_for_each(|rule| rule.check(self.is_for_jobs))
     }
 
-    /// Returns whether the change to `next` ends a login of this provider. The claims of a login are not
-    /// stored, so it ends if one of its roles or groups may come from a rule that is gone.
+    /// Returns whether changing this provider to `next` ends an existing login. It does in two cases:
+    ///
+    /// * The provider now trusts other tokens.
+    /// * A rule that may have matched the login is gone or changed. The claims of a login are not stored, so
+    ///   each rule that gives one of its roles or groups may have matched.
     #[must_use]
     pub fn ends_login(&self, next: &Provider, login: &Account) -> bool {
         let trusts_the_same = (&self.issuer, &self.client_id, &self.ca_pem, self.is_for_jobs)
@@ -117,7 +123,8 @@ impl LoginRule {
     }
 }
 
-/// Returns whether nobody on the network can replace the keys of this issuer.
+/// Returns whether nobody on the network can replace the keys of this issuer: its URL uses HTTPS, or HTTP to
+/// a loopback address.
 fn is_safe_issuer(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let authority = rest.split('/').next().unwrap_or_default();
@@ -127,6 +134,7 @@ fn is_safe_issuer(url: &str) -> bool {
         .map_or(authority, |(host, _)| host);
     let is_loopback =
         host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    // These characters could make a URL parser see another host than the code above.
     let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\'));
     is_plain && !host.is_empty() && (scheme == "https" || (scheme == "http" && is_loopback))
 }

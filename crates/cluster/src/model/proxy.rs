@@ -45,10 +45,11 @@ pub enum ProxyRecord {
 pub struct ProxySettings {
     /// Settings that the proxies get.
     pub options: Options,
-    /// True if only the short form declares routes, because Traefik itself reads its labels.
+    /// True if Traefik's labels declare no routes, because a real Traefik reads them. Only Wharf's own
+    /// declarations count then.
     pub ignores_traefik_labels: bool,
-    /// True if Traefik's routers inherit TLS and a redirect, or the options of a Traefik in their stack.
-    /// (Since feature level 6.)
+    /// True if routers in Traefik's labels inherit settings that they do not state: TLS and a redirect to
+    /// HTTPS, or the options of a Traefik in their stack. (Since feature level 6.)
     #[serde(skip_serializing_if = "super::is_default")]
     pub prefers_https: bool,
     /// Settings of Traefik's files, in the form of labels. (Since feature level 6.)
@@ -56,7 +57,8 @@ pub struct ProxySettings {
     pub traefik_file: BTreeMap<String, String>,
     /// Label of the nodes that run a proxy, as `KEY` or `KEY=VALUE`; empty for all nodes.
     pub node_label: String,
-    /// Address of the local network that one healthy node has at a time. (Since feature level 6.)
+    /// Address in the local network that one healthy node holds at a time, and that moves when this node
+    /// fails. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub floating_address: Option<Ipv4Addr>,
     /// Host name of the console; empty for none. (Since feature level 6.)
@@ -67,7 +69,8 @@ pub struct ProxySettings {
     /// Domains in which the leader keeps the A and AAAA records of routes. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub record_domains: BTreeSet<String>,
-    /// Names whose records the leader replaces once, whoever has made them. (Since feature level 7.)
+    /// Names whose existing DNS records the leader may replace once, even if it has not created them. (Since
+    /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub takeovers: BTreeSet<String>,
 }
@@ -84,7 +87,7 @@ pub struct HostRecords {
 /// Result of a check of [`HostRecords`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordStatus {
-    /// The records lead to the nodes that serve.
+    /// The records point to the nodes whose proxies serve requests.
     Kept,
     /// The name is a CNAME with this target, which the cluster never changes.
     Alias(String),
@@ -130,8 +133,8 @@ impl fmt::Display for RecordStatus {
 pub struct AcmeSettings {
     /// URL of the authority's directory; empty if the cluster issues all certificates itself.
     pub directory: String,
-    /// Certificate for the connection to a private authority, as PEM. Such an authority also gets internal
-    /// names.
+    /// Certificate for the connection to a private authority, as PEM. Such an authority is also asked for
+    /// certificates of internal host names.
     pub ca_pem: String,
     /// Contact for the account.
     pub email: String,
@@ -139,7 +142,7 @@ pub struct AcmeSettings {
     pub challenges: Vec<ChallengeKind>,
     /// Service that creates the records for DNS-01.
     pub dns: Option<DnsProvider>,
-    /// Name servers that are asked for the aliases of these records; empty for the name servers of the
+    /// Name servers that are asked for the CNAMEs of the DNS-01 records; empty for the name servers of the
     /// leader. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub resolvers: Vec<SocketAddr>,
@@ -181,7 +184,7 @@ impl Default for AcmeSettings {
     }
 }
 
-/// Way in which the cluster proves that it has a name.
+/// ACME challenge, with which the cluster proves that it controls a host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChallengeKind {
     /// HTTP-01.
@@ -217,8 +220,8 @@ pub enum DnsApi {
 }
 
 impl DnsApi {
-    /// Returns the time for which resolvers may keep an A or AAAA record. Cloudflare accepts less only from
-    /// enterprises.
+    /// Returns the time for which resolvers may cache an A or AAAA record. Cloudflare allows less than 60
+    /// seconds only in its enterprise plan.
     #[must_use]
     pub fn address_ttl(self) -> Duration {
         Duration::from_secs(if self == DnsApi::Cloudflare { 60 } else { 30 })

@@ -33,14 +33,16 @@ pub struct Registry {
     /// Login that nodes use.
     #[serde(default, skip_serializing_if = "is_default")]
     pub login: Option<RegistryLogin>,
-    /// Replicas that serve this name. Only for a member of the cluster whose store is a directory.
+    /// Replicas that serve this name. Only set for Wharf's own registry, if it has joined the cluster and
+    /// stores its data in a directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub roles: Option<RegistryRoles>,
     /// Time of the last change.
     pub updated: Timestamp,
 }
 
-/// Registry process with its data. With another disk or address, it is another replica.
+/// Process of Wharf's own registry with its store. The same process with another disk or address counts as
+/// another replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RegistryReplica {
     /// `HOST:PORT` at which it listens.

@@ -27,8 +27,8 @@ pub struct UpdateConfig {
     pub max_failure_ppm: u32,
     /// Order of stopping the old task and starting the new one.
     pub order: Order,
-    /// True if a user has chosen the default time for `monitor`. Every other time has been chosen. (Since
-    /// feature level 5.)
+    /// True if a user has explicitly set `monitor` to its default value. Any other value is known to be a
+    /// user's choice. The difference matters for `batch_time`. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub chose_default_monitor: bool,
 }
@@ -94,9 +94,9 @@ pub enum Order {
 pub struct Rollout {
     /// State.
     pub state: RolloutState,
-    /// Previous template version.
+    /// Template version that is being replaced. In a rollback, this is the version that is undone.
     pub from: u64,
-    /// New template version.
+    /// Template version that the tasks get.
     pub to: u64,
     /// Start time.
     pub started: Timestamp,
@@ -114,8 +114,8 @@ pub struct Rollout {
     /// Cause of a rollback, if it is known. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<RollbackCause>,
-    /// True if the stack was applied after an automatic rollback, with the version to which the service has
-    /// returned. (Since feature level 7.)
+    /// True if a user has accepted an automatic rollback, by applying the stack with the version to which the
+    /// service has returned. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_accepted: bool,
 }
@@ -123,7 +123,8 @@ pub struct Rollout {
 /// Cause of a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RollbackCause {
-    /// This task has failed on this node, which keeps its log also after the rollback has removed the task.
+    /// This task has failed on this node. The node is recorded because it keeps the task's log after the
+    /// rollback has removed the task.
     Task(TaskId, NodeId),
     /// The service with this full name has failed in the same change.
     Service(Arc<str>),
@@ -143,7 +144,8 @@ impl Rollout {
     /// requested is not automatic.
     #[must_use]
     pub fn is_automatic_rollback(&self) -> bool {
-        // Below feature level 5, only the reason shows that a completed rollback was automatic.
+        // Below feature level 5, `is_automatic` is never set. A completed rollback was then automatic if it
+        // has a message.
         self.is_automatic || (self.state == RolloutState::RolledBack && !self.message.is_empty())
     }
 }

@@ -1,4 +1,7 @@
-//! Settings and records of services whose number of tasks follows their load.
+//! Autoscaling: settings and records of services whose number of tasks follows their load.
+//!
+//! A service with a minimum of 0 *sleeps* while it is idle: it has no task until it is needed, for example by
+//! a request to one of its HTTP routes.
 
 use super::{Mode, ServiceSpec, is_default};
 use crate::{
@@ -14,7 +17,8 @@ const DEFAULT_COOLDOWN: Millis = Millis::from_mins(5);
 const MIN_COOLDOWN: Millis = Millis::from_secs(1);
 const MAX_COOLDOWN: Millis = Millis::from_days(7);
 
-/// Limits and targets for the number of tasks. A target is the load of one task, and 0 means none.
+/// Limits and targets for the number of tasks. A target is the load that one task should have; 0 means that
+/// this kind of load is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScalePolicy {
@@ -83,10 +87,16 @@ impl ScalePolicy {
     #[must_use]
     pub fn list_settings(&self) -> Vec<(&'static str, String)> {
         let mut settings = vec![("min", self.min.to_string()), ("max", self.max.to_string())];
-        settings.extend((self.nano_cpus > 0).then(|| ("cpus", format_cpus(self.nano_cpus))));
-        settings.extend((self.memory > 0).then(|| ("memory", format_exact_bytes(self.memory))));
-        let requests = self.milli_requests as f64 / 1000.0;
-        settings.extend((self.milli_requests > 0).then(|| ("requests", requests.to_string())));
+        if self.nano_cpus > 0 {
+            settings.push(("cpus", format_cpus(self.nano_cpus)));
+        }
+        if self.memory > 0 {
+            settings.push(("memory", format_exact_bytes(self.memory)));
+        }
+        if self.milli_requests > 0 {
+            let requests = self.milli_requests as f64 / 1000.0;
+            settings.push(("requests", requests.to_string()));
+        }
         settings.push(("cooldown", format_duration(self.cooldown.to_duration())));
         settings
     }

@@ -44,7 +44,7 @@ pub struct Execution {
     pub number: u64,
     /// Time of the schedule; `None` if a user has started the execution.
     pub due: Option<Timestamp>,
-    /// Time of the start. Without one, time of the request or of the decision to skip the execution.
+    /// Time of the start. If the execution has not started, the time at which it was requested or skipped.
     pub started: Timestamp,
     /// Time of the last change of `state`.
     pub since: Timestamp,
@@ -52,10 +52,11 @@ pub struct Execution {
     pub state: ExecutionState,
     /// Reason for the state, for users.
     pub message: Arc<str>,
-    /// First task; `None` if there is none. All later tasks of the job or of `slot` belong to this execution,
-    /// until the next one starts there.
+    /// First task; `None` if there is none. Task ids ascend, so the job's tasks from this id on belong to
+    /// this execution, up to the first task of the next execution. If `slot` is set, only the tasks of that
+    /// slot count.
     pub first_task: Option<TaskId>,
-    /// The only slot of an execution with parameters, from its start. (Since feature level 6.)
+    /// Slot in which an execution with parameters runs; `None` until it starts. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u32>,
     /// Values of the job's parameters. (Since feature level 6.)
@@ -70,7 +71,8 @@ impl Execution {
         !matches!(self.state, ExecutionState::Waiting | ExecutionState::Running)
     }
 
-    /// Returns whether a task of the job belongs to this execution or to a later one in its place.
+    /// Returns whether the execution had begun when `task` was created, and covers its slot. The task belongs
+    /// to the last execution for which this holds.
     #[must_use]
     pub fn has_begun_for(&self, task: &Task) -> bool {
         self.first_task.is_some_and(|first| first <= task.id)
@@ -91,7 +93,8 @@ pub enum ExecutionState {
     Replaced,
     /// The execution was due, but has not started.
     Skipped,
-    /// The job has its largest number of running executions, or earlier ones wait. (Since feature level 6.)
+    /// The execution is queued, because the job already runs as many executions as it may, or earlier ones
+    /// are waiting. (Since feature level 6.)
     Waiting,
     /// A user has ended the execution. (Since feature level 6.)
     Cancelled,

@@ -1,4 +1,7 @@
 //! Services: versioned specs of the containers that the cluster runs.
+//!
+//! A *run* is a service for the single container of `wharf run` or `docker run`. The runs of a job, by a
+//! schedule or on request, are something else, and are stored as `Execution`s.
 
 use super::{
     access::Author,
@@ -104,6 +107,9 @@ pub struct ServiceSpec {
     /// the client reads what it wrote. Empty unless such a client manages the service. (Since feature level
     /// 4.)
     // Stored under this name, so that other versions can read the field.
+    /// Settings (JSON) that a client of Docker's API has sent, and that Wharf would return in another form.
+    /// They are kept so that the client reads back what it wrote. Empty unless such a client manages the
+    /// service. (Since feature level 4.)
     #[serde(rename = "posted", skip_serializing_if = "is_default")]
     pub docker_settings: String,
     /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since
@@ -121,7 +127,7 @@ pub struct ServiceSpec {
     /// Set if the service follows new images. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub image_policy: Option<Box<ImagePolicy>>,
-    /// Writer of the last change; `None` for an admin, and for changes below feature level 6.
+    /// User who made the last change; `None` for an admin, and for changes below feature level 6.
     #[serde(skip_serializing_if = "is_default")]
     pub author: Option<Author>,
 }
@@ -146,8 +152,9 @@ impl ServiceSpec {
 /// one from an older version.
 pub const RUN_STACK: &str = "run";
 
-/// Returns whether a Compose file has declared a volume or network with this stack. [`RUN_STACK`], for which
-/// volumes of runs may be recorded, has no such file.
+/// Returns whether the recorded `stack` of a volume or network means that a Compose file declares it. That is
+/// not so for [`RUN_STACK`], which has no Compose file, although the volumes of runs may be recorded under
+/// it.
 #[must_use]
 pub fn is_declared(stack: Option<&str>) -> bool {
     stack.is_some_and(|stack| stack != RUN_STACK)
@@ -304,12 +311,12 @@ impl Service {
     /// Returns whether the tasks are being replaced because the cluster has chosen a new image.
     #[must_use]
     pub fn is_installing_image(&self) -> bool {
-        self.rollout.as_ref().zip(self.image_history.installed.as_ref()).is_some_and(
-            |(rollout, installed)| {
-                (rollout.state, rollout.to, rollout.started)
-                    == (RolloutState::Updating, installed.template_version, installed.at)
-            },
-        )
+        let (Some(rollout), Some(installed)) = (&self.rollout, &self.image_history.installed) else {
+            return false;
+        };
+        rollout.state == RolloutState::Updating
+            && rollout.to == installed.template_version
+            && rollout.started == installed.at
     }
 
     /// Returns whether the rollout of the service is paused until a user decides.
@@ -336,10 +343,10 @@ impl Service {
     #[must_use]
     pub fn starts_successor_first(&self, old: u64, new: u64) -> bool {
         let has_canary = self.is_canary_version(old) || self.is_canary_version(new);
-        (self.active_update_config().order == Order::StartFirst || has_canary)
-            && (!(self.writes_data(old) && self.writes_data(new))
-                // Tests activate this bug to prove that the simulation detects it.
-                || planted_bugs::is_active(Bug::WritersOverlap))
+        let wants_overlap = self.active_update_config().order == Order::StartFirst || has_canary;
+        let both_write = || self.writes_data(old) && self.writes_data(new);
+        // Tests activate this bug to prove that the simulation detects it.
+        wants_overlap && (!both_write() || planted_bugs::is_active(Bug::WritersOverlap))
     }
 
     /// Returns the priority of all its tasks, also of those with an older template.
@@ -348,8 +355,8 @@ impl Service {
         self.spec.template.placement.priority
     }
 
-    /// Returns whether the service is a run. Runs are not part of a stack's file, so they stay when a stack
-    /// that has the same name as theirs is updated or removed.
+    /// Returns whether the service is a run. No Compose file declares a run, so it stays when a stack of the
+    /// same name as its own stack is updated or removed.
     #[must_use]
     pub fn is_run(&self) -> bool {
         self.spec.run.is_some()
@@ -374,7 +381,7 @@ impl Service {
 pub struct TemplateVersion {
     /// Settings of the tasks.
     pub spec: Arc<TaskTemplate>,
-    /// Writer of these settings; `None` for an admin, and for templates from below feature level 6.
+    /// User who wrote these settings; `None` for an admin, and for templates from below feature level 6.
     #[serde(default, skip_serializing_if = "is_default")]
     pub author: Option<Author>,
     /// Rules of the published ports when this version was last the current one. (Since feature level 7.)

@@ -29,6 +29,7 @@ impl SharedNamespaces {
     /// Returns the services, each once.
     pub fn services(&self) -> impl Iterator<Item = &str> {
         let all = [&self.network, &self.ipc, &self.pid];
+        // A service may be named for several namespaces. Only its first occurrence is returned.
         let is_first = move |index: usize| !all[..index].contains(&all[index]);
         all.into_iter()
             .enumerate()

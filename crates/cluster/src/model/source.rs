@@ -1,8 +1,9 @@
 //! Data types of GitOps. (Since feature level 6.)
 //!
-//! A `Source` is a Git repository that the leader polls. It has a `SourceStack` for its main stack and for
-//! the preview of each branch. Each new commit becomes a `Deployment`. After a commit is applied, the stack
-//! is on `Trial` until its tasks are known to work. `handlers/sources/deployments.rs` has the state machine.
+//! A `Source` is a Git repository that the leader polls. It has a `SourceStack` for its main stack, and one
+//! for each *preview*, the separate stack of a branch. Each new commit becomes a `Deployment`. After a commit
+//! is applied, the stack is on `Trial` until its tasks are known to work. `handlers/sources/deployments.rs`
+//! has the state machine. A *forge* is the server that hosts the repository, such as GitHub.
 
 use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
 use crate::{
@@ -45,11 +46,12 @@ pub struct SourceSpec {
     pub previews: String,
     /// Largest number of such stacks.
     pub max_previews: u32,
-    /// User name that belongs to the token; empty for the usual one.
+    /// User name for the HTTP token; empty for the default.
     pub user: String,
-    /// Kind of the repository's server, which gets the results of commits; empty if its name tells.
+    /// Kind of the forge, to which the results of deployments are reported; empty if it follows from the host
+    /// name.
     pub forge: String,
-    /// Address of that server's API; empty if it follows from `url`.
+    /// Address of the forge's API; empty if it follows from `url`.
     pub forge_url: String,
 }
 
@@ -97,8 +99,8 @@ pub enum SourceSecret {
 pub struct Source {
     /// Name, which is also the name of its main stack.
     pub name: Arc<str>,
-    /// Number of the last change of its settings or of its wanted commits. No number is used twice, also not
-    /// after a removal.
+    /// Number of the last change of its settings or of its wanted commits. No number is used twice, not even
+    /// after the source is removed.
     pub version: u64,
     /// Settings.
     pub spec: SourceSpec,
@@ -121,8 +123,8 @@ pub struct Source {
     /// Certificates of the authorities of the repository's server and of the forge. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub ca_pem: String,
-    /// Time for which the data of a preview outlasts its stack; `None` for ever. (Since
-    /// feature level 7.)
+    /// Time for which the volumes of a preview are kept after its stack is removed; `None` keeps them for
+    /// ever. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub keep_preview_data: Option<Millis>,
     /// Previews whose stacks were removed, by name. (Since feature level 7.)
@@ -161,7 +163,8 @@ pub struct SourceStack {
     pub deployments: Vec<Arc<Deployment>>,
     /// Last deployment that has succeeded, unless a failed one has replaced its services.
     pub running: Option<Arc<Deployment>>,
-    /// Services as the source has left them; `None` if it has not changed the stack yet.
+    /// Specs of the services as the source last applied them, to detect changes by hand; `None` if the source
+    /// has not changed the stack yet.
     pub services: Option<ServiceSpecs>,
     /// Creation time of the stack that the source has last changed. A later stack of this name may be
     /// somebody else's.
@@ -179,16 +182,16 @@ pub struct Revision {
     pub commit: String,
 }
 
-/// Time in which a stack has changes that are not known to work. It goes on if a newer commit comes.
+/// Period in which a stack has changes that are not known to work. It continues if a newer commit is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
     /// Time of the first of these changes.
     pub since: Timestamp,
     /// Stack as it was before; `None` if there is nothing to return to.
     pub fallback: Option<Arc<StackSpec>>,
-    /// Value of [`SourceStack::services`] before.
+    /// Value of [`SourceStack::services`] before the trial. A rollback restores it.
     pub earlier_services: Option<ServiceSpecs>,
-    /// Question that the trial answers now. (Since feature level 7.)
+    /// Phase. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub phase: TrialPhase,
 }
@@ -237,7 +240,8 @@ impl Commit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deployment {
-    /// Number, which is unique in the cluster. A plan that waits for approval gives it a new one.
+    /// Number, which is unique in the cluster. The deployment gets a new number each time that a plan waits
+    /// for approval.
     pub number: u64,
     /// Full name of the branch or tag.
     pub reference: String,
@@ -245,13 +249,15 @@ pub struct Deployment {
     pub commit: Commit,
     /// State.
     pub state: DeploymentState,
-    /// Reason for the state. While it is being prepared, this is a trouble that leads to another attempt.
+    /// Reason for the state. In the state `Preparing`, this is a temporary error, after which the leader
+    /// tries again.
     pub message: String,
     /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
     /// Encrypted plan that waits for approval, or has been approved.
     pub plan: Option<Blob>,
-    /// Keyed digest of everything that the commit means for the stack; empty until it is known.
+    /// Keyed digest of all inputs that the commit gives the stack; empty until it is known. Commits with
+    /// equal fingerprints give the same stack.
     pub fingerprint: String,
     /// Images that were built for it, by a keyed digest of their inputs.
     pub builds: BTreeMap<String, String>,
@@ -306,14 +312,16 @@ impl SourceStack {
         })
     }
 
-    /// Returns the deployment in a state that only one of them can have.
+    /// Returns the newest deployment in `state`. This is meant for the states that are not final, which at
+    /// most one deployment has at a time.
     #[must_use]
     pub fn find_in_state(&self, state: DeploymentState) -> Option<&Arc<Deployment>> {
         self.deployments.iter().rfind(|deployment| deployment.state == state)
     }
 
-    /// Returns whether a deployment with this fingerprint leaves the stack alone, with the changes that
-    /// people have made by hand.
+    /// Returns whether `deployment` need not be applied, because its `fingerprint` equals that of the running
+    /// deployment. Changes by hand then stay. A deployment is always applied if a user has requested it, or
+    /// if the stack is on trial.
     #[must_use]
     pub fn is_unchanged_by(&self, deployment: &Deployment, fingerprint: &str) -> bool {
         !deployment.is_requested

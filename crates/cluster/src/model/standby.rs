@@ -2,8 +2,8 @@
 //!
 //! The *writer* is the node whose tasks use a volume. In each *round*, it sends the changes to the *standby*
 //! node. A *handover* swaps the roles after a last round, and loses nothing. A *takeover* replaces a lost
-//! writer once its lease has expired, and loses the writes since the last round. [`crate::standby`] has the
-//! protocol.
+//! writer once its lease has expired, and loses the writes since the last round. In both cases, the standby
+//! is *promoted* to the writer. [`crate::standby`] has the protocol.
 
 use super::is_default;
 use crate::ids::{Millis, NodeId, Timestamp};
@@ -28,8 +28,8 @@ impl Default for StandbyPolicy {
     }
 }
 
-/// Roles of the nodes of a unit. A unit is a set of volumes that are copied at one moment, and fail over
-/// together.
+/// Leader's instruction to the nodes of a unit, which tells them their roles. A unit is a set of volumes that
+/// are copied at one moment, and fail over together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyOrder {
     /// Id of the unit. It is never used again.
@@ -127,12 +127,14 @@ pub struct StandbyHistory {
     /// Former writers and abandoned standbys. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,
-    /// True if a recovery has ended the volume's unit, and the volume has got no node or unit since. It must
-    /// not start empty.
+    /// True if the volume's unit was dissolved when the cluster was restored from a backup, and the volume
+    /// has been assigned to no node or unit since. It must not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
-    /// Epochs whose copies may have data that no other node has: the volume has left its writer without a
-    /// promotion, or a recovered state does not know these epochs.
+    /// Epochs whose copies may hold data that no other node has. There are two causes:
+    ///
+    /// * The volume has left its writer without a promotion of the standby.
+    /// * The cluster was restored from a backup, and does not know these epochs.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
 }

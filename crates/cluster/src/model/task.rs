@@ -51,8 +51,8 @@ pub struct Task {
     // Stored under this name, so that other versions can read the field.
     #[serde(default, rename = "grant", skip_serializing_if = "is_default")]
     pub allocation: Option<Arc<Allocation>>,
-    /// Time when the task was asked to stop; 0 if it was not. The tasks that this task depends on stop later:
-    /// when this task has ended, or a limited time after `stopping`. (Since feature level 4.)
+    /// Time when the task was asked to stop; 0 if it was not. The tasks that it depends on are stopped once
+    /// it has ended, but they wait only for a limited time after this moment. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub stopping: Timestamp,
     /// Number of consecutive restarts that led to this task: each time, the previous task of the slot had the
@@ -74,7 +74,8 @@ pub struct Task {
     /// Move to another node that has not ended. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<Arc<TaskMove>>,
-    /// Entries of `status.addresses` that the task has brought from another node. (Since feature level 5.)
+    /// Entries of `status.addresses` that the task has kept when it was moved from another node. (Since
+    /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept_addresses: Vec<(u32, Ipv4Addr)>,
 }
@@ -117,7 +118,7 @@ pub enum StopReason {
     VolumeHeld,
     /// The task used namespaces of another task, which has stopped.
     NamespacesLost,
-    /// A task of this service has a higher priority, and needs the room. (Since feature level 6.)
+    /// A task of this service has a higher priority, and needs the capacity. (Since feature level 6.)
     #[serde(rename = "Displaced")]
     Preempted(ServiceId),
     /// Another task has the slot.
@@ -132,8 +133,10 @@ pub enum StopReason {
     RunEnded,
 }
 
-/// Changes to a task's networks since its creation, by full name: for a network that it joined, the names
-/// that only this task has there; `None` for a network of its template that it left.
+/// Changes to a task's networks since its creation, by the full name of the network:
+///
+/// * `Some`: the task has joined the network, and has these aliases there.
+/// * `None`: the task has left a network of its template.
 pub type Connections = OrdMap<Arc<str>, Option<Vec<String>>>;
 
 impl Task {
