@@ -14,7 +14,7 @@
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
-//! * `fallback`: starts the previous version of a service that has slept, while its update is held up
+//! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
@@ -77,7 +77,8 @@ pub struct Limits {
     /// Largest number of tasks of one service that one call of [`reconcile`] creates. The next calls create
     /// the rest.
     pub max_creations: usize,
-    /// Time of this leader's first decision. Agents could not report failures just before it.
+    /// Time of this leader's first decision. Shortly before it there was no leader, so agents could not
+    /// report failures.
     pub leader_since: Option<Timestamp>,
 }
 
@@ -111,34 +112,30 @@ pub fn reconcile(state: &State, scope: &Scope, now: Timestamp, limits: &Limits) 
     // its own clock.
     let now = now.max(state.now());
     let mut changes = ReconciliationBuilder::default();
-    let mut add_service = |service: &Service| {
+    let mut reconcile_one = |service: &Service| {
         changes.start_service(limits);
         reconcile_service(&Context::new(state, service, now, limits), &mut changes);
     };
     match scope {
-        Scope::All => state.services().for_each(|service| add_service(service)),
-        Scope::Services(ids) => ids.iter().filter_map(|id| state.service(*id)).for_each(|service| {
-            add_service(service);
-        }),
+        Scope::All => {
+            for service in state.services() {
+                reconcile_one(service);
+            }
+        }
+        Scope::Services(ids) => {
+            for service in ids.iter().filter_map(|id| state.service(*id)) {
+                reconcile_one(service);
+            }
+        }
     }
     changes.build()
 }
 
+/// Passes a service to the orchestrator of its kind.
 fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     if context.service.removing {
         reaper::remove_service(context, changes);
-        // Tasks of a new service with this name may wait for tasks of the removed service.
-        if let Some(successor) = context.state.service_named(&context.service.name) {
-            changes.reconcile_at(successor.id, context.now);
-        }
-        // Tasks of other services may wait for it too, if they mount the same writable path of the project.
-        // That is the case after a service was renamed in the Compose file.
-        if context.service.has_directories() {
-            let others = context.state.services_of(&context.service.name.stack);
-            for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
-                changes.reconcile_at(other.id, context.now);
-            }
-        }
+        wake_waiting_services(context, changes);
         return;
     }
     if let Some(run) = context.service.spec.run {
@@ -146,11 +143,13 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         reaper::delete_ended_tasks(context, changes);
         return;
     }
+    // If a rollback begins, the template is about to change, so nothing else is done now.
     if job_rollback::roll_back_failed_image(context, changes) {
         return;
     }
     let spec = &context.service.spec;
     if context.service.skips_run() {
+        // A rollback has restored this job, which must not run again.
         job_rollback::reconcile_skipped(context, changes);
     } else if spec.schedule.is_some() {
         scheduled_job::reconcile(context, changes);
@@ -167,4 +166,21 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         }
     }
     reaper::delete_ended_tasks(context, changes);
+}
+
+/// Requests a reconciliation of the services whose tasks may wait for the end of a removed service's tasks,
+/// because they write to the same data.
+fn wake_waiting_services(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
+    // A new service with the same name.
+    if let Some(successor) = context.state.service_named(&context.service.name) {
+        changes.reconcile_at(successor.id, context.now);
+    }
+    // Services that mount the same writable relative path, such as `./data`. That is the case after a service
+    // was renamed in the Compose file.
+    if context.service.has_directories() {
+        let others = context.state.services_of(&context.service.name.stack);
+        for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
+            changes.reconcile_at(other.id, context.now);
+        }
+    }
 }

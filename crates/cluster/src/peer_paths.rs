@@ -20,7 +20,8 @@ pub const SITE_LABEL: &str = "wharf.site";
 /// lost.
 const RELAYS: usize = 2;
 
-/// Tells from where a node's address can be reached. Each kind of node reaches the nodes of the later kinds.
+/// How easily a node's address is reached, the hardest first. A node can open connections to the nodes of the
+/// later variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
     /// A private address, which a NAT gateway replaces on the way to the controllers.
@@ -50,14 +51,15 @@ fn share_site(a: &Node, b: &Node) -> bool {
     if let (Some(a), Some(b)) = (a.labels.get(SITE_LABEL), b.labels.get(SITE_LABEL)) {
         return a == b;
     }
-    // A firewall between such nodes may admit plain packets only, so an upgrade must not change their path.
+    // Both nodes have joined before the cluster knew sites. A firewall between them may admit only plain
+    // packets, so an upgrade must not change their path.
     if !a.encrypts_outside_site && !b.encrypts_outside_site {
         return true;
     }
     match (find_reach(a), find_reach(b)) {
         (None, _) | (_, None) | (Some(Reach::Private), Some(Reach::Private)) => true,
-        // Two machines behind one NAT gateway do not have the same address, unless another gateway is between
-        // them.
+        // The same translated address means the same NAT gateway. If the private addresses are equal too, a
+        // second gateway must be between the nodes.
         (Some(Reach::Translated), Some(Reach::Translated)) => {
             a.description.translated_address == b.description.translated_address
                 && a.description.address != b.description.address
@@ -75,14 +77,16 @@ pub fn may_need_relay(node: &Node) -> bool {
 /// Returns what a user should check if the containers of two nodes do not reach each other.
 #[must_use]
 pub fn find_remedy(a: &Node, b: &Node) -> &'static str {
-    match (share_site(a, b), find_reach(a).max(find_reach(b)), find_reach(a).min(find_reach(b))) {
-        (.., None) => "both need an IPv4 address in --advertise",
-        (true, ..) => {
-            "open 7481/udp and 7482/udp between them; if NAT separates them, give each another value of the label wharf.site"
-        }
-        (false, _, Some(Reach::Public)) => "open 7482/udp between them",
-        (false, Some(Reach::Public), _) => "open 7482/udp at the one with a public address",
-        (false, ..) => "NAT separates them, so both must reach a third node at 7482/udp",
+    let (Some(reach_a), Some(reach_b)) = (find_reach(a), find_reach(b)) else {
+        return "both need an IPv4 address in --advertise";
+    };
+    if share_site(a, b) {
+        return "open 7481/udp and 7482/udp between them; if NAT separates them, give each another value of the label wharf.site";
+    }
+    match (reach_a, reach_b) {
+        (Reach::Public, Reach::Public) => "open 7482/udp between them",
+        (Reach::Public, _) | (_, Reach::Public) => "open 7482/udp at the one with a public address",
+        _ => "NAT separates them, so both must reach a third node at 7482/udp",
     }
 }
 
@@ -96,20 +100,21 @@ pub struct Relays {
 }
 
 impl Relays {
-    /// Chooses the relays among the nodes that are easiest to reach.
+    /// Chooses the relays among the nodes that are easiest to reach. All nodes that are harder to reach
+    /// become their clients.
     #[must_use]
     pub fn choose(state: &State) -> Self {
         let nodes = || state.nodes().filter_map(|node| Some((&**node, find_reach(node)?)));
         let can_relay = |node: &Node| !node.description.is_rootless() && !node.description.host_network_only;
-        // A node can claim a public address, and then drop the packets. Others relay only if no trusted node
-        // can.
+        // An untrusted node could claim a public address, and then drop the packets. So such nodes relay only
+        // if no trusted node can.
         let has_trusted = nodes()
             .any(|(node, reach)| reach > Reach::Translated && can_relay(node) && state.is_trusted(node));
         let candidates =
             || nodes().filter(|(node, _)| can_relay(node) && (!has_trusted || state.is_trusted(node)));
-        let Some(best) = candidates().map(|(_, reach)| reach).max() else { return Relays::default() };
+        let Some(best_reach) = candidates().map(|(_, reach)| reach).max() else { return Relays::default() };
         let mut clients: Vec<&Node> =
-            nodes().filter(|(_, reach)| *reach < best).map(|(node, _)| node).collect();
+            nodes().filter(|(_, reach)| *reach < best_reach).map(|(node, _)| node).collect();
         // Sorting puts the nodes of one site next to each other. If all adjacent clients share a site, no
         // relay is needed.
         clients.sort_by_key(|&node| {
@@ -119,8 +124,9 @@ impl Relays {
             return Relays::default();
         }
         let mut relays: Vec<&Node> =
-            candidates().filter(|(_, reach)| *reach == best).map(|(node, _)| node).collect();
-        // A node that is down comes last, but remains a candidate: it may only have lost its agent.
+            candidates().filter(|(_, reach)| *reach == best_reach).map(|(node, _)| node).collect();
+        // A node that is down comes last, but remains a candidate: it may only have lost its agent. Nodes
+        // that have joined since the cluster knows sites are preferred, and then the oldest nodes.
         relays.sort_by_key(|node| {
             (node.status.state == NodeState::Down, Reverse(node.encrypts_outside_site), node.id)
         });
@@ -133,17 +139,17 @@ impl Relays {
     /// Returns the path on which `from` reaches `to`.
     #[must_use]
     pub fn choose_path(&self, from: &Node, to: &Node) -> PeerPath {
-        let own = find_reach(from);
-        let other = find_reach(to);
+        let own_reach = find_reach(from);
+        let peer_reach = find_reach(to);
+        let is_neither_reachable = own_reach.max(peer_reach) == Some(Reach::Translated);
         if share_site(from, to) {
             PeerPath::Plain
-        } else if own.max(other) == Some(Reach::Translated)
-            || (self.clients.contains(&from.id) && self.clients.contains(&to.id))
-        {
+        } else if is_neither_reachable || (self.clients.contains(&from.id) && self.clients.contains(&to.id)) {
             PeerPath::Relayed
-        } else if own == other {
+        } else if own_reach == peer_reach {
             PeerPath::Direct
-        } else if own < other {
+        } else if own_reach < peer_reach {
+            // The peer is easier to reach, so this node opens the path.
             PeerPath::Outward
         } else {
             PeerPath::Inward

@@ -53,7 +53,7 @@ pub enum Bug {
     MovingVolumeUsed,
     /// The new node of a task that is being moved gets it like any other task.
     ArrivalUnmarked,
-    /// All tasks with a lower priority on a node are preempted, also those whose room is not needed.
+    /// All tasks with a lower priority on a node are preempted, even those whose capacity is not needed.
     VictimsNotSpared,
     /// The standby of a volume still renews the lease of the writer while it takes over.
     StandbyKeepsConfirming,

@@ -1,5 +1,7 @@
-//! Predicts the effects of applying a stack, on a copy of the state: which services change, and where each
-//! task goes.
+//! Computes the plan that a user sees before applying a stack: which services change, and where each task
+//! goes. The command is applied to a copy of the state, on which `simulation` then plays the orchestrators,
+//! the scheduler and the agents. Throughout, `state` is the real state, and `after` is the result of the
+//! simulation.
 
 mod drain;
 mod drain_plan;
@@ -135,40 +137,10 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
     let mut unplaced = Vec::new();
     let mut notes = Vec::new();
     for service in after.services_of(&spec.name) {
-        let is_new = |task: &&Arc<Task>| {
-            // In the simulation, a task completes if other services wait for that. It counts as new too,
-            // because it needs a node.
-            let fills_slot = task.is_wanted() || has_completed(&after, task);
-            fills_slot && state.task(task.id).is_none_or(|before| before.node.is_none())
-        };
-        let new_tasks = after.tasks_of(service.id).filter(is_new);
-        let placements_before = placements.len();
-        placements.extend(new_tasks.filter_map(|task| {
-            let node = after.node(task.node?)?;
-            Some(PlannedTask {
-                service: service.name.clone(),
-                slot: task.slot,
-                node: node.id,
-                node_name: node.name.clone(),
-            })
-        }));
-        unplaced.extend(service.unplaced.iter().filter_map(|(version, reason)| {
-            let tasks = count_unplaced(&after, service, *version);
-            // The reason may be older than the last placement.
-            (tasks > 0).then(|| Unplaced {
-                service: service.name.clone(),
-                tasks,
-                reason: reason.to_string(),
-                is_wait: service.waits.contains(version),
-            })
-        }));
-        unplaced.extend(explain_no_eligible_node(&after, service).map(|no_node| Unplaced {
-            service: service.name.clone(),
-            tasks: 0,
-            reason: no_node.reason.to_string(),
-            is_wait: false,
-        }));
-        let has_placements = placements.len() > placements_before;
+        let planned = list_planned_tasks(state, &after, service);
+        let has_placements = !planned.is_empty();
+        placements.extend(planned);
+        unplaced.extend(list_unplaced(&after, service));
         let mut service_notes = notes::write_notes(state, &after, service, has_placements);
         service_notes.extend(standbys::write_notes(state, &after, service));
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
@@ -183,6 +155,54 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         preempted: list_preempted(state, &after),
         notes,
     })
+}
+
+/// Returns the tasks of a service that get their node in the simulation.
+fn list_planned_tasks(state: &State, after: &State, service: &Service) -> Vec<PlannedTask> {
+    let is_newly_placed = |task: &&Arc<Task>| {
+        // In the simulation, a task completes if other services wait for that. It counts too, because it
+        // needs a node.
+        let fills_slot = task.is_wanted() || has_completed(after, task);
+        fills_slot && state.task(task.id).is_none_or(|before| before.node.is_none())
+    };
+    let tasks = after.tasks_of(service.id).filter(is_newly_placed);
+    let planned = tasks.filter_map(|task| {
+        let node = after.node(task.node?)?;
+        Some(PlannedTask {
+            service: service.name.clone(),
+            slot: task.slot,
+            node: node.id,
+            node_name: node.name.clone(),
+        })
+    });
+    planned.collect()
+}
+
+/// Returns the reasons why tasks of a service have no node after the simulation.
+fn list_unplaced(after: &State, service: &Service) -> Vec<Unplaced> {
+    let mut unplaced = Vec::new();
+    for (version, reason) in &service.unplaced {
+        let tasks = count_unplaced(after, service, *version);
+        // A stored reason may be stale, if the tasks have got nodes since.
+        if tasks > 0 {
+            unplaced.push(Unplaced {
+                service: service.name.clone(),
+                tasks,
+                reason: reason.to_string(),
+                is_wait: service.waits.contains(version),
+            });
+        }
+    }
+    // A global service without a suitable node has no task that could have a reason.
+    if let Some(no_node) = explain_no_eligible_node(after, service) {
+        unplaced.push(Unplaced {
+            service: service.name.clone(),
+            tasks: 0,
+            reason: no_node.reason.to_string(),
+            is_wait: false,
+        });
+    }
+    unplaced
 }
 
 /// Returns whether a task has completed and no other task has its slot.
@@ -265,10 +285,8 @@ fn collect_object_changes(state: &State, events: &[Event]) -> Vec<ObjectChange> 
         };
         changes.insert((kind, name), action);
     }
-    let change = |((kind, name), action): ((&'static str, &Arc<str>), Action)| ObjectChange {
-        kind,
-        name: name.clone(),
-        action,
-    };
-    changes.into_iter().map(change).collect()
+    changes
+        .into_iter()
+        .map(|((kind, name), action)| ObjectChange { kind, name: name.clone(), action })
+        .collect()
 }

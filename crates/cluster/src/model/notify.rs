@@ -27,7 +27,8 @@ pub struct TargetSpec {
     pub url: Blob,
     /// Certificates of further trusted authorities, PEM.
     pub ca_pem: String,
-    /// Name
+    /// Id of the account that owns the target, and whose rights limit what it is told; `None` if an admin has
+    /// added it.
     pub owner: Option<Arc<str>>,
     /// Name of the admin who has added the target. It is recorded because the target outlives the removal of
     /// that admin. (Since feature level 7.)
@@ -58,7 +59,8 @@ impl TargetSpec {
 pub struct NotifyTarget {
     /// Settings.
     pub spec: Arc<TargetSpec>,
-    /// Number of the last `NotifyChange::Update`, for compare-and-swap. No number is used twice.
+    /// Number of the last change of its settings, or of the last `NotifyChange::Update`, which is a
+    /// compare-and-swap. No number is used twice.
     pub revision: u64,
     /// Problems that were reported to the target, by their ids.
     pub reported: OrdMap<String, ReportedProblem>,

@@ -25,10 +25,12 @@ pub struct VolumeSpec {
     /// Settings for backups. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Arc<BackupPolicy>>,
-    /// Settings for a CSI driver. Such a driver also takes volumes without them. (Since feature level 5.)
+    /// Settings for a CSI driver. They are optional: `driver` may name a CSI driver without them. (Since
+    /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiSpec>>,
-    /// Present if the volume is a path of its stack's project. (Since feature level 7.)
+    /// Present if the volume stands for a relative path of its stack's Compose file, such as `./data`. (Since
+    /// feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub directory: Option<Arc<DirectorySpec>>,
     /// Settings for a copy on a second node. (Since feature level 7.)
@@ -91,25 +93,31 @@ pub const MASK: &str = "********";
 #[must_use]
 pub fn mask_mount_options(list: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
-    // A password can contain commas, which are written twice: `password=a,,b` splits into `password=a`, an
-    // empty part, and `b`. `is_secret` is true after a password. `is_continued` is true if the next part
-    // belongs to it.
-    let mut is_secret = false;
-    let mut is_continued = false;
+    // A comma in a password is written twice, so `password=a,,b` splits into `password=a`, an empty part, and
+    // `b`. The last two parts belong to the password, and are dropped.
+    let mut is_after_password = false;
+    let mut is_after_double_comma = false;
     for part in list.split(',') {
-        if is_secret && (is_continued || part.is_empty()) {
-            is_continued = part.is_empty() && !is_continued;
+        if is_after_double_comma {
+            is_after_double_comma = false;
+            continue;
+        }
+        if is_after_password && part.is_empty() {
+            is_after_double_comma = true;
             continue;
         }
         let name = part.split_once('=').map(|(name, _)| name.trim());
-        let name = name.filter(|name| SECRET_OPTIONS.iter().any(|secret| secret.eq_ignore_ascii_case(name)));
-        is_secret = name.is_some();
-        shown.push(name.map_or_else(|| part.to_owned(), |name| format!("{name}={MASK}")));
+        let secret_name =
+            name.filter(|name| SECRET_OPTIONS.iter().any(|secret| secret.eq_ignore_ascii_case(name)));
+        is_after_password = secret_name.is_some();
+        shown.push(secret_name.map_or_else(|| part.to_owned(), |name| format!("{name}={MASK}")));
     }
     shown.join(",")
 }
 
-/// Replaces the passwords in the options of a volume (see [`VolumeSpec::options`]).
+/// Replaces the passwords in the options of a volume (see [`VolumeSpec::options`]). In the mount options `o`,
+/// only the passwords are masked. Any other value is masked completely if it may be secret: by its name,
+/// because it is a list such as `user=a,token=b`, or because it is a URL with a password.
 pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
     for (name, value) in options {
         if name == "o" {
@@ -123,7 +131,9 @@ pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
 
 /// Replaces the passwords in the mount options of a CSI volume.
 pub fn mask_mount_flags(flags: &mut [String]) {
-    flags.iter_mut().for_each(|flag| *flag = mask_mount_options(flag));
+    for flag in flags {
+        *flag = mask_mount_options(flag);
+    }
 }
 
 fn has_secret_word(text: &str) -> bool {
@@ -162,14 +172,15 @@ pub struct Volume {
     /// Move to another node. No task may use the volume until the move has ended. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<VolumeMove>,
-    /// Nodes that got the volume with a task, and on which no task has started with it yet. If the task ends
-    /// before it starts, the volume leaves the node. (Since feature level 5.)
+    /// Nodes on which the placement of a task has reserved the volume, and on which no task has started with
+    /// it yet. If the task ends before it starts, the volume leaves the node. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unused_on: BTreeSet<NodeId>,
     /// True if the volume's plugin has the global scope. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub global: bool,
-    /// Number of the job for which no task may use the volume, such as a restore. (Since feature level 5.)
+    /// Set while an operation such as a restore keeps all tasks away from the volume: the number of that
+    /// operation. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub hold: Option<u64>,
     /// Last backups. (Since feature level 5.)
@@ -178,7 +189,8 @@ pub struct Volume {
     /// Progress in a CSI driver, from the first use on. `nodes` then stays empty. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiVolume>>,
-    /// Record of its unit, if it has a standby or is to get one. (Since feature level 7.)
+    /// State of its replication to a second node, the standby, if it has one or is to get one. (Since feature
+    /// level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub standby: Option<Arc<super::Standby>>,
     /// Past changes to its standby. (Since feature level 7.)
@@ -223,8 +235,8 @@ pub struct NodeVolumes {
     /// may have volumes that the restored state does not contain. Stored as `unheard`.
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]
     pub awaits_report: bool,
-    /// Files that both the project and a container have changed, by the volume of their directory. (Since
-    /// feature level 7.)
+    /// Files that both a new version of the Compose project and a container have changed, by the name of
+    /// their volume. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub conflicts: BTreeMap<Arc<str>, Vec<String>>,
 }

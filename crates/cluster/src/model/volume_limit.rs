@@ -57,7 +57,8 @@ pub fn check_size_option(options: &BTreeMap<String, String>) -> Result<(), Inval
     }
 }
 
-/// Parses a size, without the forms `+10G` and `5ib`: older replicas and agents would find no limit in them.
+/// Parses a size such as `10G`. The shared parser also accepts `+10G` and `5ib`. They are rejected here,
+/// because older controllers and agents would find no limit in them.
 fn parse_size(text: &str) -> Option<u64> {
     let unit = text.trim().trim_start_matches(|c: char| !c.is_ascii_alphabetic());
     if text.contains('+') || unit.eq_ignore_ascii_case("ib") {

@@ -12,9 +12,9 @@ const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Running time after which earlier failures no longer count.
 const STABLE_TIME: Duration = Duration::from_secs(60);
 
-/// Returns the time between the end of a program that ran for `run_time`, and its next start.
-/// `previous_delay` is the delay before its last start, if that was a restart after a failure too, and
-/// `policy_delay` the delay of the restart policy.
+/// Returns the time between the end of a process that ran for `run_time`, and its next start. `policy_delay`
+/// is the delay of the restart policy. `previous_delay` is the delay that preceded the process, if it was
+/// itself a restart after a failure.
 #[must_use]
 pub fn calculate_restart_delay(
     policy_delay: Duration,
@@ -33,14 +33,15 @@ pub fn calculate_restart_delay(
 /// the restart policy.
 pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_delay: Duration) -> Duration {
     let previous = slot.tasks.iter().rev().find(|task| task.id < ended.id);
-    let is_repeated = |previous: &Task| {
+    let has_failed_too = |previous: &Task| {
         previous.template_version == ended.template_version
             && ended_by_itself(previous)
             && !was_stable(previous)
     };
-    // The previous delay is the time between the end of the previous task and the start of `ended`.
+    // Delays are not stored, so the previous one is derived: it is the time from the end of the previous task
+    // (`status.since`) to the attempt of `ended`.
     let previous_delay = previous
-        .filter(|previous| is_repeated(previous))
+        .filter(|previous| has_failed_too(previous))
         .map(|previous| find_attempt_start(ended).duration_since(previous.status.since));
     calculate_restart_delay(policy_delay, find_run_time(ended), previous_delay)
 }
@@ -59,12 +60,14 @@ fn was_stable(task: &Task) -> bool {
     find_run_time(task) >= STABLE_TIME
 }
 
+/// Returns how long an ended task was in the state `Running`.
 fn find_run_time(task: &Task) -> Duration {
     task.status.running.map_or(Duration::ZERO, |running| task.status.since.duration_since(running))
 }
 
-/// Returns the end of the delay before the step of `task` that failed. The preparation begins when the task
-/// is created; only the start of the container waits until `hold_until`.
+/// Returns when the failed attempt of `task` began. If the task failed during its preparation, that is its
+/// creation. Otherwise it is the end of its restart delay (`hold_until`), for which only the start of the
+/// container waits.
 fn find_attempt_start(task: &Task) -> Timestamp {
     match task.hold_until {
         Some(until) if task.status.has_started() => task.created.max(until),

@@ -1,8 +1,13 @@
-//! Tasks of a service whose update has yet to be promoted. Some slots have a canary beside their old task, so
-//! that a rollback starts no container. A canary that writes data takes the place of the old task instead,
-//! because only one task of a slot may write its data at a time.
+//! Reconciles the slots of a service whose update is in its canary phase.
 //!
-//! The old tasks are restarted and moved as if there was no update. [`crate::canary`] judges the canaries.
+//! A *canary* is a task of the new version that gets a share of the requests. [`crate::canary`] judges the
+//! canaries, and *promotes* the update if they work. Until then, only some slots have a canary:
+//!
+//! * Usually it runs beside the slot's old task, so that a rollback need not start a container.
+//! * A canary that writes to volumes replaces the old task, because only one task of a slot may write at a
+//!   time.
+//!
+//! The old tasks are restarted and moved as if there was no update.
 
 use super::{
     context::{Context, SlotTasks},
@@ -19,11 +24,13 @@ use std::sync::Arc;
 
 /// Slot with its tasks divided by their versions.
 struct DividedSlot<'a, 'b> {
+    /// All tasks of the slot.
     all: &'b SlotTasks<'a>,
+    /// Tasks that are no canaries.
     old: SlotTasks<'a>,
     /// Includes the canaries of earlier updates.
     canaries: SlotTasks<'a>,
-    /// Canary that may continue.
+    /// Canary that has the current template and can stay on its node.
     usable: Option<&'a Arc<Task>>,
 }
 
@@ -38,10 +45,10 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
         rollout::handle_failure(context, rollout, &message, changes);
         return;
     }
-    // Dependencies are updated first.
+    let writes_data = service.writes_data(service.template_version);
+    // Dependencies are updated first, so the first canary does not start until they are ready.
     let awaits_dependency = slots.iter().all(|slot| slot.usable.is_none())
         && dependency::find_unmet(context.state, service).is_some();
-    let writes_data = service.writes_data(service.template_version);
     let count = if context.is_paused() || awaits_dependency {
         0
     } else {
@@ -53,24 +60,41 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
         (slot.usable.is_none(), slot.old.wanted().any(|task| task.status.state == TaskState::Running))
     });
     for (position, slot) in slots.iter().enumerate() {
-        let is_chosen = position < count;
-        let kept = if is_chosen { slot.usable } else { None };
-        for task in slot.canaries.tasks.iter().filter(|task| kept.is_none_or(|kept| kept.id != task.id)) {
-            changes.set_desired(task, DesiredState::Shutdown);
-        }
-        if !(is_chosen && writes_data) {
+        if position < count {
+            reconcile_slot_with_canary(context, slot, writes_data, changes);
+        } else {
+            stop_canaries(slot, None, changes);
             keep_old_task(context, &slot.old, changes);
         }
-        match kept {
-            // The canary replaces the old task, as in an ordinary rolling update.
-            Some(_) if writes_data => {
-                restart::reconcile_slot(context, slot.all, changes);
-                rollout::stop_replaced_tasks(context, slot.all, changes);
-            }
-            Some(_) => restart::run_waiting_tasks(context, &slot.canaries, changes),
-            None if is_chosen => start_canary(context, slot.all, changes),
-            None => {}
-        }
+    }
+}
+
+/// Ensures that a slot has one canary. Its old task continues, unless the canary writes data.
+fn reconcile_slot_with_canary(
+    context: &Context<'_>,
+    slot: &DividedSlot<'_, '_>,
+    writes_data: bool,
+    changes: &mut ReconciliationBuilder,
+) {
+    stop_canaries(slot, slot.usable, changes);
+    if !writes_data {
+        keep_old_task(context, &slot.old, changes);
+    }
+    if slot.usable.is_none() {
+        start_canary(context, slot.all, changes);
+    } else if writes_data {
+        // The canary replaces the old task, as in an ordinary rolling update.
+        restart::reconcile_slot(context, slot.all, changes);
+        rollout::stop_replaced_tasks(context, slot.all, changes);
+    } else {
+        restart::run_waiting_tasks(context, &slot.canaries, changes);
+    }
+}
+
+/// Stops all canaries of a slot, except for `kept`.
+fn stop_canaries(slot: &DividedSlot<'_, '_>, kept: Option<&Arc<Task>>, changes: &mut ReconciliationBuilder) {
+    for task in slot.canaries.tasks.iter().filter(|task| kept.is_none_or(|kept| kept.id != task.id)) {
+        changes.set_desired(task, DesiredState::Shutdown);
     }
 }
 
@@ -84,7 +108,8 @@ fn divide_slot<'a, 'b>(context: &Context<'_>, all: &'b SlotTasks<'a>) -> Divided
     DividedSlot { all, old, canaries, usable }
 }
 
-/// Returns the reason if a canary of the update that began at `started` has ended by itself.
+/// Returns a message for users if a canary has ended by itself since the update began at `started`. An end
+/// that its node has caused, for example by a full disk, does not count.
 fn find_failure(context: &Context<'_>, slots: &[DividedSlot<'_, '_>], started: Timestamp) -> Option<String> {
     let task = slots.iter().flat_map(|slot| slot.canaries.unreplaced()).find(|task| {
         restart::ended_by_itself(task)
@@ -106,11 +131,13 @@ fn keep_old_task(context: &Context<'_>, old: &SlotTasks<'_>, changes: &mut Recon
         changes.create_task(context.service.id, old.slot, version, context.choose_first_start(old.slot));
     } else {
         restart::reconcile_slot(context, old, changes);
-        // An earlier update may have been replacing a task.
+        // If this update has interrupted an earlier one, the slot may have two old tasks. Only one of them
+        // stays.
         rollout::stop_replaced_tasks(context, old, changes);
     }
 }
 
+/// Creates the canary of a slot. If this reconciliation may create no more tasks, it requests another one.
 fn start_canary(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
     if changes.can_create_task() {

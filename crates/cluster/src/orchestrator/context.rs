@@ -86,7 +86,9 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns whether the program of this template version has had its only attempt in a slot.
+    /// Returns whether a slot must get no further task of this template version. This concerns services
+    /// without restarts, whose process may start at most once, and may have started already. Tasks that were
+    /// stopped only because another task kept the slot are ignored.
     pub(super) fn has_had_last_attempt(&self, slot: &SlotTasks<'_>, version: u64) -> bool {
         let is_attempt = |task: &&&Arc<Task>| {
             !task.has_yielded_slot() && self.service.has_equivalent_templates(task.template_version, version)
@@ -115,8 +117,9 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the start of the current rollout, if it is one to this template version, else 0. Older tasks
-    /// of the version belong to an earlier use of the same template.
+    /// Returns the start of the last rollout, if it leads to this template version. Tasks of the version that
+    /// are older belong to an earlier use of the template, before a rollback. Otherwise returns the time 0,
+    /// so that no task is older.
     pub(super) fn rollout_start(&self, version: u64) -> Timestamp {
         match &self.service.rollout {
             Some(rollout) if rollout.to == version => rollout.started,
@@ -151,9 +154,12 @@ impl<'a> Context<'a> {
         is_unsuitable && !self.current.contains(task)
     }
 
-    /// Returns whether `task` has to give up its slot now, even if there is no node for its successor: its
-    /// node is lost, drained or shuts down, or another task whose namespaces it uses has stopped. On a node
-    /// that no longer meets the placement rules, most tasks can stay until their successor has a node.
+    /// Returns whether `task` has to give up its slot now, even if there is no node for its successor:
+    ///
+    /// * It uses the namespaces of a task that has stopped.
+    /// * The data of a relative path that it mounts is on another node.
+    /// * Its node is down, removed, drained or shutting down.
+    /// * It is misplaced, and `keeps_misplaced_tasks` does not let it stay.
     pub(super) fn cannot_stay(&self, task: &Task) -> bool {
         let Some(id) = task.node else { return false };
         if self.has_lost_namespaces(task) || self.lacks_directory(task, id) {
@@ -166,8 +172,8 @@ impl<'a> Context<'a> {
         node.must_release_tasks() || (self.is_misplaced(task, node) && !self.keeps_misplaced_tasks())
     }
 
-    /// Returns whether `task` mounts a writable path of the project whose data is now on another node than
-    /// `node`. The task would only see a stale copy.
+    /// Returns whether `task` mounts a writable relative path of its Compose file, such as `./data`, whose
+    /// data is now on another node than `node`. The task would only see a stale copy.
     pub(super) fn lacks_directory(&self, task: &Task, node: NodeId) -> bool {
         let template = self.template(task.template_version);
         template
@@ -182,17 +188,21 @@ impl<'a> Context<'a> {
         owners.any(|owner| !self.state.task(*owner).is_some_and(|owner| is_continuing(owner)))
     }
 
-    /// Returns whether tasks keep running on nodes that no longer meet the placement rules. Tasks of a job
-    /// run until they complete, others until the rollout has found new nodes, which a paused rollout does not
-    /// do. Below feature level 4, the state machine accepts no second task of the same template in a slot.
+    /// Returns whether misplaced tasks keep running for now. Those of a replicated job run until they
+    /// complete, and those of a replicated service until the rollout has found new nodes. They cannot wait in
+    /// two cases:
+    ///
+    /// * The rollout is paused, and so would never replace them.
+    /// * Below feature level 4, the state machine accepts no second task of the same template in a slot.
     fn keeps_misplaced_tasks(&self) -> bool {
         matches!(self.service.spec.mode, Mode::Replicated { .. } | Mode::ReplicatedJob { .. })
             && self.state.level() >= Level::FOURTH
             && !self.is_paused()
     }
 
-    /// Returns how many tasks may still move away from lost and drained nodes now: `limits.max_moves`, minus
-    /// the moves within the last `limits.move_interval`.
+    /// Returns how many tasks may still move away from lost and drained nodes now: `limits.max_moves`, scaled
+    /// to the size of the cluster, minus the moves within the last `limits.move_interval`. Moves are not
+    /// stored, so they are counted from the newest tasks.
     pub(super) fn count_remaining_moves(&self) -> usize {
         let is_unavailable = |node: NodeId| {
             self.state
@@ -211,8 +221,8 @@ impl<'a> Context<'a> {
                     && previous.node.is_some_and(is_unavailable)
             })
         });
-        // Each call examines all services with tasks on these nodes, so a large cluster must not need more
-        // calls.
+        // Each reconciliation examines all services with tasks on these nodes. The limit grows with the
+        // cluster, so that a large cluster does not need more reconciliations.
         let factor = self.state.task_count().div_ceil(TASKS_PER_LIMIT).max(1);
         self.limits.max_moves.saturating_mul(factor).saturating_sub(moved.count())
     }

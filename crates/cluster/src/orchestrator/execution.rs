@@ -1,4 +1,4 @@
-//! Reconciles one execution of a job with a schedule or with parameters, and finds its result.
+//! Reconciles one execution (a run) of a job with a schedule or with parameters, and finds its result.
 //!
 //! `scheduled_job` and `queued_job` start executions, and call `reconcile` until it reports an end. Without a
 //! restart policy, a program runs at most once: if it may have started, it is not started again, even if its
@@ -15,8 +15,8 @@ use crate::{
     planted_bugs::{self, Bug},
 };
 
-/// Progress of an execution or of one of its slots. The progress of the execution is the highest of its
-/// slots.
+/// Progress of an execution or of one of its slots. The variants are ordered: the execution has the last
+/// variant that any of its slots has.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
     Complete,
@@ -34,22 +34,29 @@ pub(super) fn reconcile(
     execution: &Execution,
     changes: &mut ReconciliationBuilder,
 ) -> Progress {
+    // An execution with parameters has one slot of its own. A scheduled one uses all slots of the job.
     let slots: Vec<SlotTasks<'_>> = match execution.slot.map(Slot::Replica) {
         Some(slot) => {
             vec![SlotTasks { slot, tasks: context.state.slot_tasks(context.service.id, slot).collect() }]
         }
         None => context.slots().collect(),
     };
-    let mut progress = None;
+    let mut progress_of_slots = Vec::new();
     for mut slot in slots {
+        // Tasks of earlier executions are ignored.
         slot.tasks.retain(|task| execution.has_begun_for(task));
         if !slot.tasks.is_empty() {
-            progress = progress.max(Some(reconcile_slot(context, &slot, changes)));
+            progress_of_slots.push(reconcile_slot(context, &slot, changes));
         }
     }
-    progress.unwrap_or_else(|| Progress::Failed("its tasks were removed".to_owned()))
+    progress_of_slots
+        .into_iter()
+        .max()
+        .unwrap_or_else(|| Progress::Failed("its tasks were removed".to_owned()))
 }
 
+/// Reconciles one slot of the execution. A task that has not completed is replaced by the restart policy,
+/// provided that the process may be repeated and the slot's node can get a task.
 fn reconcile_slot(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -71,7 +78,8 @@ fn reconcile_slot(
         changes.set_desired(task, DesiredState::Shutdown);
         return Progress::Active;
     }
-    // An agent starts a task without asking again, so only its final report proves that it has not.
+    // An agent may start a task at any time without asking. So a task with a node has certainly not started
+    // only if its final report says so.
     let has_never_started = slot.tasks.iter().all(|task| task.node.is_none() || task.status.never_started);
     let may_repeat = has_never_started
         || service.spec.template.restart.condition != RestartCondition::None
@@ -86,7 +94,7 @@ fn reconcile_slot(
     follow_last_attempt(context, slot, changes)
 }
 
-/// Reconciles a slot whose task gets no successor.
+/// Reconciles a slot whose task gets no successor, and returns what has become of that task.
 fn follow_last_attempt(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -96,7 +104,8 @@ fn follow_last_attempt(
         return Progress::Active;
     }
     for task in slot.wanted().filter(|task| context.cannot_stay(task)) {
-        // The node may have started the program, and can still start it when it returns.
+        // A node that is down may have started the process, or can still start it when it returns. So the
+        // task is marked as lost, even if it has not reported a start.
         let is_node_down = task.node.is_some_and(|node| !context.is_reachable(node));
         if is_node_down && !context.must_leave_node(task) {
             changes.mark_lost(task);

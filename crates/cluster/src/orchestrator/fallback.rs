@@ -15,7 +15,7 @@ use crate::{
     state::dependency,
 };
 
-/// Returns the rollout of a service, if it is in this state and has a previous version.
+/// Returns the rollout of a service, if it is in this state and the template that it replaces still exists.
 fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Rollout> {
     let service = context.service;
     service.rollout.as_ref().filter(|rollout| {
@@ -23,7 +23,9 @@ fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Ro
     })
 }
 
-/// Returns the template version for the first task of a slot.
+/// Returns the template version for the first task of a new slot. This is normally the current version, or
+/// the previous one while canaries run. But if the update still waits for a dependency and the slot is needed
+/// now, it gets an earlier version.
 pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     if let Some(rollout) = find_rollout(context, RolloutState::Updating)
         && let Some(version) = find_earlier_version(context, rollout)
@@ -34,8 +36,12 @@ pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     context.service.find_proven_version()
 }
 
-/// Returns the version for a slot that cannot wait for an update, because autoscaling or a wake-up needs it
-/// now. Slots that a user adds do wait.
+/// Returns the version for a slot that is needed now:
+///
+/// * With autoscaling, it is the newest version that serves in another slot.
+/// * If the service wakes up from zero tasks, it is the version before the update.
+///
+/// Otherwise a user has added the slot. The result is then `None`, and the slot waits for the update.
 fn find_earlier_version(context: &Context<'_>, rollout: &Rollout) -> Option<u64> {
     let service = context.service;
     if service.spec.active_scale().is_some() {
@@ -75,12 +81,14 @@ pub(super) fn restore_slot(
     true
 }
 
-/// Returns the last good version, if a slot only has a task of an update that was replaced before it began.
-/// That task waits for the dependencies of the newer update, which may never be met.
+/// Handles this sequence: an update has created the slot's only task, and a second update came before that
+/// version ever started. The task waits for the dependencies of the second update, which may never be met.
+/// Returns the *baseline*, the version that ran before both updates.
 fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
     let state = context.state;
     let service = context.service;
-    let good = service.change.baseline.version().filter(|version| service.templates.contains_key(version))?;
+    let baseline =
+        service.change.baseline.version().filter(|version| service.templates.contains_key(version))?;
     let is_held_up = |task: &Task| {
         task.node.is_none()
             && dependency::is_untried(state, service, task.template_version)
@@ -89,7 +97,7 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
     let is_stranded = service.has_open_update()
         && slot.wanted().next().is_some()
         && slot.wanted().all(|task| is_held_up(task));
-    is_stranded.then_some(good)
+    is_stranded.then_some(baseline)
 }
 
 /// Returns the previous version, if the update of a service that has slept is paused, and a slot has no
@@ -99,15 +107,18 @@ fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Opt
     if !context.service.scaling.has_slept {
         return None;
     }
-    let is_covered = |task: &Task| {
+    // The new version may have changed the data, so only a user may return to the previous version.
+    if context.service.writes_data(rollout.to) {
+        return None;
+    }
+    let fills_slot = |task: &Task| {
         if task.template_version == rollout.from {
-            // If such a task has ended during the pause, the restart policy decides what follows it.
+            // A task that was created during the pause counts even if it has ended: the slot was restored
+            // already, and the restart policy decides what follows.
             task.is_wanted() || task.is_recoverable() || task.created >= rollout.since
         } else {
             task.is_wanted() && task.status.state == TaskState::Running
         }
     };
-    // The new version may have changed the data, so only a user may return to the previous version.
-    let may_have_written = context.service.writes_data(rollout.to);
-    (!may_have_written && !slot.tasks.iter().any(|task| is_covered(task))).then_some(rollout.from)
+    if slot.tasks.iter().any(|task| fills_slot(task)) { None } else { Some(rollout.from) }
 }

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let mut slots: BTreeMap<Slot, SlotTasks<'_>> = context.slots().map(|slot| (slot.slot, slot)).collect();
     let mut reconciled_slots = Vec::with_capacity(slots.len());
+    // The rollout does not complete while a slot waits for a task.
     let mut has_all_tasks = true;
     let version = context.service.template_version;
     for node in context.state.nodes() {
@@ -61,8 +62,8 @@ pub(super) fn can_get_task(context: &Context<'_>, node: &Node) -> bool {
     })
 }
 
-/// Reconciles the slot of one node. `can_get_task` is true if the node can get a new task of the current
-/// template.
+/// Reconciles the slot of one node: stops the tasks that cannot stay there, and replaces a task that has
+/// ended. `can_get_task` is true if the node can get a new task of the current template.
 pub(super) fn reconcile_node(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -73,15 +74,16 @@ pub(super) fn reconcile_node(
     let mut keeps_task = false;
     let mut stops_task = false;
     for task in slot.wanted() {
-        // The task uses namespaces of another task, which has ended or is stopping. Or its directory is
-        // elsewhere.
         if context.has_lost_namespaces(task) || context.lacks_directory(task, node.id) {
+            // The task cannot work any more: it uses the namespaces of a task that stops, or it mounts a
+            // relative path whose data is now on another node.
             stops_task = true;
             changes.set_desired(task, DesiredState::Shutdown);
         } else if !must_lose_task(context, node) && !context.must_leave_node(task) {
-            // The node meets the placement rules of the current template and of the task's own template.
+            // The node is not drained, and no placement rule drives the task away.
             keeps_task = true;
         } else if let Some(delay) = stop_order::find_drain_delay(context, task) {
+            // The node is drained, but the tasks that depend on this one stop first.
             delay.reconcile_afterwards(context, changes);
             keeps_task = true;
         } else {

@@ -20,10 +20,10 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Continues to replace a task that stays until its successor runs. Returns `None` if the slot has no such
-/// task, or if it has to stop now: its successor runs, or cannot run on any node, or has failed as often as
-/// the restart policy allows. `leaving` are the tasks of the slot that have to leave their nodes, and
-/// `remaining` the others.
+/// Takes the next step in the table above. `leaving` are the tasks of the slot that have to leave their
+/// nodes, and `remaining` are its other tasks that should run.
+///
+/// Returns `None` if the caller has to go on as usual: no leaving task may stay, or the task has to stop now.
 pub(super) fn replace_successor_first(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -31,23 +31,30 @@ pub(super) fn replace_successor_first(
     remaining: &[&Arc<Task>],
     changes: &mut ReconciliationBuilder,
 ) -> Option<SlotResult> {
-    let (staying, leaving): (Vec<_>, Vec<_>) =
+    let (staying, leaving_now): (Vec<_>, Vec<_>) =
         leaving.iter().copied().partition(|task| awaits_successor(context, task));
     let previous = staying.first()?;
-    // Tasks that do not run yet are of no use until then.
-    leaving.into_iter().for_each(|task| lost_tasks::release_slot(context, task, changes));
+    // The other leaving tasks cannot bridge the time until the successor runs, so they go at once.
+    for task in leaving_now {
+        lost_tasks::release_slot(context, task, changes);
+    }
+    // The successor is the most advanced of the remaining tasks.
     if let Some(successor) = remaining.iter().max_by_key(|task| task.status.state) {
-        // The scheduler has found no node for a task that is `pending`.
-        let must_stop = matches!(successor.status.state, TaskState::Pending | TaskState::Running);
-        if must_stop {
+        // `Pending` means that the scheduler has found no node for it, so waiting would block the drain.
+        let must_stop_previous = matches!(successor.status.state, TaskState::Pending | TaskState::Running);
+        if must_stop_previous {
             return None;
         }
         restart::run_waiting_tasks(context, slot, changes);
         return Some(SlotResult::Replacing);
     }
+    // A newer task that has ended is a failed successor.
     if slot.unreplaced().any(|ended| ended.id > previous.id) {
-        let result = restart::replace_ended_task(context, slot, changes);
-        return (result != SlotResult::Finished).then_some(result);
+        return match restart::replace_ended_task(context, slot, changes) {
+            // The restart policy allows no further attempt.
+            SlotResult::Finished => None,
+            result => Some(result),
+        };
     }
     // Only a limited number of tasks moves to other nodes in each interval.
     if changes.take_move(|| context.count_remaining_moves()) {
@@ -72,6 +79,8 @@ pub(super) fn awaits_successor(context: &Context<'_>, task: &Task) -> bool {
         return false;
     }
     let version = task.template_version;
+    // A process that may start only once gets no successor, and a task whose shared namespaces are gone
+    // cannot serve.
     !context.state.is_single_attempt(task)
         && !context.has_lost_namespaces(task)
         && service.starts_successor_first(version, context.successor_version(version))

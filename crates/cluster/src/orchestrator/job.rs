@@ -1,5 +1,6 @@
 //! Jobs: services whose tasks run until a number of them has completed, on any nodes or once on every node.
-//! When its template changes, a job is executed again: each slot needs another completed task.
+//! When its template changes, a job is executed again: each slot needs another completed task. The *current
+//! execution* consists of the tasks since that change. Tasks of previous executions are removed.
 
 use super::{
     context::{Context, SlotTasks},
@@ -11,7 +12,8 @@ use crate::model::{DesiredState, RolloutState, Service, Slot, Task, TaskState};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Reconciles a job with `completions` slots, of which at most `concurrent` have a task at a time (0: all).
-/// Slots whose task has failed come before slots that have not had a task yet.
+/// Free capacity goes first to the slots whose task has failed, and then to the slots that have not had a
+/// task yet.
 pub(super) fn reconcile_replicated(
     context: &Context<'_>,
     completions: u32,
@@ -19,6 +21,7 @@ pub(super) fn reconcile_replicated(
     changes: &mut ReconciliationBuilder,
 ) {
     let mut slots: BTreeMap<Slot, SlotTasks<'_>> = context.slots().map(|slot| (slot.slot, slot)).collect();
+    // Slots are numbered from 1, so these are the slots above `completions`.
     let surplus = slots.split_off(&Slot::Replica(completions.saturating_add(1)));
     global::remove_slots(surplus.into_values(), changes);
     let max_active = if concurrent == 0 { completions } else { concurrent };
@@ -73,7 +76,10 @@ pub(super) fn reconcile_global(context: &Context<'_>, changes: &mut Reconciliati
         let can_get_task = global::can_get_task(context, node);
         let existing = slots.remove(&slot_id);
         if context.service.skips_run_on(node) {
-            existing.iter().for_each(|slot| job_rollback::settle_slot(context, slot, changes));
+            // A rollback has restored the job, so it does not run again on nodes that existed at that time.
+            if let Some(slot) = &existing {
+                job_rollback::settle_slot(context, slot, changes);
+            }
             continue;
         }
         let slot_state = existing.as_ref().map_or(SlotState::NotStarted, |slot| SlotState::of(context, slot));
@@ -82,6 +88,7 @@ pub(super) fn reconcile_global(context: &Context<'_>, changes: &mut Reconciliati
             (Some(slot), SlotState::Active | SlotState::Failed) => {
                 global::reconcile_node(context, slot, node, can_get_task, changes);
             }
+            // In the remaining arms, the slot has not started the current execution.
             _ if !can_get_task => {}
             _ if changes.can_create_task() => create_first_task(context, slot_id, existing.as_ref(), changes),
             _ => changes.reconcile_at(context.service.id, context.now),
@@ -159,7 +166,8 @@ fn survives_new_rules(context: &Context<'_>, task: &Task) -> bool {
     let mut other_versions =
         context.service.templates.iter().filter(|(other, _)| !context.current.is_equivalent_version(**other));
     let is_newer = other_versions.all(|(_, template)| template.created <= task.created);
-    // A task that has not ended must also meet the new rules, unless it is the only attempt.
+    // A task that has not ended must also meet the new rules. The exception is a process that may start only
+    // once: nothing could replace it.
     is_newer && (task.is_final() || context.current.contains(task) || context.state.is_last_attempt(task))
 }
 
@@ -170,9 +178,15 @@ pub(super) fn stop_remaining_tasks(slot: &SlotTasks<'_>, changes: &mut Reconcili
     }
 }
 
-/// Removes the tasks of previous executions from a slot. A running task usually continues until its successor
-/// has a node. `has_job_started` is true if any slot of the job has a task of the current execution with a
-/// node.
+/// Removes the tasks of previous executions from a slot. A running one may continue until the slot's
+/// successor has a node, in these cases:
+///
+/// * No slot has started the current execution (`has_job_started` is false).
+/// * The slot's successor exists, and waits for a node.
+/// * The task's version differs only in placement rules, so it does the same work.
+///
+/// Otherwise other slots have started, and the successor may come much later because of `concurrent`. The
+/// previous task is then removed, so that it does not run beside the new version.
 fn remove_previous_executions(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -182,18 +196,14 @@ fn remove_previous_executions(
     type Tasks<'a> = Vec<&'a Arc<Task>>;
     let (current, previous): (Tasks<'_>, Tasks<'_>) =
         slot.tasks.iter().copied().partition(|task| is_in_current_execution(context, task));
-    let has_successor = current.iter().any(|task| task.node.is_some());
-    // A previous task may continue while no slot has started the current execution, or while its own
-    // successor waits for a node. If only other slots have started, the successor may come much later
-    // (`concurrent`), so the previous task is removed now and does not run beside them. A task of an
-    // equivalent version does the same work, so it can stay.
+    let has_placed_successor = current.iter().any(|task| task.node.is_some());
     let may_continue = |task: &Task| {
         !has_job_started
             || !current.is_empty()
             || context.current.is_equivalent_version(task.template_version)
     };
     for task in previous {
-        if has_successor || task.status.state != TaskState::Running || !may_continue(task) {
+        if has_placed_successor || task.status.state != TaskState::Running || !may_continue(task) {
             changes.set_desired(task, DesiredState::Remove);
         }
     }

@@ -28,11 +28,12 @@ pub(super) fn reconcile_skipped(context: &Context<'_>, changes: &mut Reconciliat
     job::finish_rollout(context, changes);
 }
 
-/// Ends a slot whose run is skipped. A program that may have started finishes its work, because half a
-/// migration is the worst result.
+/// Stops the tasks of a slot whose run is skipped. A process that may have started is left to finish its
+/// work, because half a migration is the worst result.
 pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let is_job_mode = context.service.spec.mode.is_job();
     for task in &slot.tasks {
+        // A task that is always restarted would never finish, so it is stopped anyway.
         let is_server = !is_job_mode
             && context
                 .template(task.template_version)
@@ -43,7 +44,8 @@ pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: 
             continue;
         }
         if !is_job_mode {
-            // If the record stayed, the next update would first restart the version of this task.
+            // The record is removed too. Otherwise the next update would first restart the version of this
+            // task.
             changes.set_desired(task, DesiredState::Remove);
         } else if task.status.state != TaskState::Complete {
             changes.set_desired(task, DesiredState::Shutdown);
@@ -51,12 +53,19 @@ pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: 
     }
 }
 
-/// Rolls back a job that has failed with an image that the cluster has chosen, while other services wait to
-/// get this image. Nobody watches such an update. Returns whether the rollback begins.
+/// Begins the rollback of a job, because nobody watches an automatic image update. Returns whether it did,
+/// which requires all of these:
+///
+/// * The job's last rollout has installed an image automatically.
+/// * The job is one-shot: it runs once for each of its versions.
+/// * Another service of the same change is still waiting for that image, or installing it.
+/// * The job has used up its attempts, or keeps failing.
+/// * The user who deployed the job may return to the previous template.
 pub(super) fn roll_back_failed_image(context: &Context<'_>, changes: &mut ReconciliationBuilder) -> bool {
     let state = context.state;
     let job = context.service;
     let (Some(rollout), Some(installed)) = (&job.rollout, &job.image_history.installed) else { return false };
+    // The rollout of a job completes at once, before its tasks have run.
     let has_installed_image = rollout.state == RolloutState::Completed
         && (rollout.to, rollout.started) == (installed.template_version, installed.at);
     if !has_installed_image || !is_one_shot(state, job) {

@@ -1,5 +1,8 @@
 //! Tasks on nodes that are down. Such a node may still run its tasks, and may return with them. Until then, a
 //! successor fills the slot of each lost task. When the node is ready again, one of the two is kept.
+//!
+//! A service without restarts has a *single attempt*: its process may start at most once. Once such a task
+//! may have started, it is the slot's *last attempt*, and gets no successor.
 
 use super::{
     context::{Context, SlotTasks},
@@ -12,10 +15,12 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Takes the slot from a task that cannot stay on its node. If the node is down and may return with the task,
-/// the task is marked as lost. Otherwise it is stopped. That includes tasks that had not started: their agent
-/// would start them later, beside their successors. The last attempt of a slot gets no successor, so it may
-/// still start.
+/// Takes the slot from a task that cannot stay on its node.
+///
+/// * If its node is down and may return with it, the task is marked as lost. That requires that the task has
+///   started, or is a last attempt, which may still start because it has no successor.
+/// * Any other task is stopped. If a task that has not started were only marked as lost, its agent could
+///   start it later, beside its successor.
 pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBuilder) {
     let is_on_lost_node = task.node.is_some_and(|node| !context.is_reachable(node));
     let may_return = is_on_lost_node && may_have_started(context, task) && !context.must_leave_node(task);
@@ -23,7 +28,8 @@ pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut Rec
     if may_return && context.state.level() >= Level::FOURTH {
         changes.mark_lost(task);
     } else if task.desired == DesiredState::Ready && context.state.is_single_attempt(task) {
-        // After `Shutdown`, its record would no longer show that it was never allowed to start.
+        // Only the desired state `Ready` proves that the attempt is unused. `Shutdown` would erase that
+        // proof, so the record is removed instead.
         changes.set_desired(task, DesiredState::Remove);
     } else {
         changes.set_desired(task, DesiredState::Shutdown);
@@ -51,30 +57,48 @@ pub(super) fn resolve_returned_tasks(
     if returned.is_empty() {
         return false;
     }
+    // The tasks that fill the slot now.
     let present: Vec<&Arc<Task>> = slot.wanted().collect();
-    let has_same_settings = |task: &Task, other: &Task| {
-        context.service.has_equivalent_templates(task.template_version, other.template_version)
-    };
-    let is_up_to_date =
-        |task: &Task| present.is_empty() || present.iter().any(|other| has_same_settings(other, task));
-    let is_successor = |task: &Task| returned.iter().any(|previous| has_same_settings(previous, task));
-    let competing_returned = returned.iter().copied().filter(|task| is_up_to_date(task));
-    let competing_successors = present.iter().copied().filter(|task| is_successor(task));
-    let best = competing_returned
-        .chain(competing_successors)
-        .filter(|task| !context.cannot_stay(task))
-        .min_by_key(|task| rank(context, task, changes));
+    let best = choose_best_task(context, &returned, &present, changes);
     let is_best = |task: &Task| best.is_some_and(|best| best.id == task.id);
     for task in returned.iter().filter(|task| !is_best(task)) {
         stop_task(context, task, changes);
     }
+    // If a returned task has won, it gets its slot back from its successors.
     if let Some(kept) = best.filter(|best| best.lost) {
-        for task in present.iter().filter(|task| has_same_settings(task, kept)) {
+        for task in present.iter().filter(|task| has_same_settings(context, task, kept)) {
             stop_task(context, task, changes);
         }
         changes.unmark_lost(kept);
     }
     true
+}
+
+/// Returns the best of the competing tasks that can stay on their nodes. A `returned` task competes if the
+/// slot is empty or a `present` task has the same settings. A present task competes if a returned task has
+/// the same settings.
+fn choose_best_task<'a>(
+    context: &Context<'_>,
+    returned: &[&'a Arc<Task>],
+    present: &[&'a Arc<Task>],
+    changes: &ReconciliationBuilder,
+) -> Option<&'a Arc<Task>> {
+    let is_up_to_date = |task: &Task| {
+        present.is_empty() || present.iter().any(|other| has_same_settings(context, other, task))
+    };
+    let is_successor =
+        |task: &Task| returned.iter().any(|previous| has_same_settings(context, previous, task));
+    let competing_returned = returned.iter().copied().filter(|task| is_up_to_date(task));
+    let competing_successors = present.iter().copied().filter(|task| is_successor(task));
+    competing_returned
+        .chain(competing_successors)
+        .filter(|task| !context.cannot_stay(task))
+        .min_by_key(|task| rank(context, task, changes))
+}
+
+/// Returns whether the templates of two tasks differ at most in their placement rules.
+fn has_same_settings(context: &Context<'_>, task: &Task, other: &Task) -> bool {
+    context.service.has_equivalent_templates(task.template_version, other.template_version)
 }
 
 /// Stops a task that is not kept. The record of a task that never started is deleted.
@@ -96,7 +120,8 @@ struct Rank {
     lacks_data: bool,
     /// 0 for a running task, 1 for a starting task, 2 otherwise.
     health: u8,
-    /// Tasks of the service on the same node; 0 for a task with data.
+    /// Number of the service's tasks on the same node, so that they stay spread. It is 0 for a task with
+    /// data, so that the spread never decides between two such tasks.
     service_tasks: u32,
     /// Older tasks have lower ids.
     id: TaskId,

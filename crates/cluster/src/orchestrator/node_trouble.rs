@@ -3,9 +3,12 @@
 use super::context::Context;
 use crate::model::{Slot, Task, TaskState};
 
-/// Returns whether `task` cannot be prepared on its node and may move. Tasks of global services, and tasks
-/// with a volume on the node, have to wait until the trouble has ended. A task with a single attempt may
-/// start at any moment, so it is replaced only after its node has reported a failure.
+/// Returns whether `task` is not prepared yet, its node reports trouble, and it may move to another node.
+/// These tasks may not move:
+///
+/// * Tasks of global services, and tasks with a volume on the node. They wait until the trouble has ended.
+/// * A task whose process may start at most once. It may start at any moment, so it is replaced only after
+///   its node has reported a failure.
 pub(super) fn is_stuck(context: &Context<'_>, task: &Task) -> bool {
     task.status.state < TaskState::Ready
         && matches!(task.slot, Slot::Replica(_))
@@ -28,8 +31,8 @@ fn has_trouble(context: &Context<'_>, task: &Task) -> bool {
     node.is_some_and(|node| !node.description.trouble.is_empty())
 }
 
-/// Returns whether a volume binds the task to its node. Network file systems have the same data on every
-/// node.
+/// Returns whether a volume binds the task to its node. A shared volume, such as a network file system, does
+/// not. Nor does the volume of a relative path such as `./data`, until a container has written to it.
 fn is_bound_to_node(context: &Context<'_>, task: &Task) -> bool {
     let names = context.state.volumes_of(task);
     let mut volumes = names.iter().filter_map(|name| context.state.volume(name));

@@ -1,4 +1,5 @@
-//! Jobs with parameters: follows the executions that run, and starts waiting ones when there are free slots.
+//! Jobs with parameters. Each request of a user is one *execution* (a run) with a slot of its own. This
+//! module follows the running executions, and starts waiting ones when there are free slots.
 
 use super::{
     context::Context,
@@ -27,12 +28,14 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
         let number = run.number;
         changes.change_execution(Command::EndExecution { service, number, state, message: message.into() });
     }
+    // Tasks that belong to no running execution are left over, for example from a cancelled one.
     for task in context.state.tasks_of(job.id).filter(|task| !task.is_final()) {
         if !running.iter().any(|run| run.has_begun_for(task)) {
             changes.set_desired(task, DesiredState::Shutdown);
         }
     }
-    // The end of an execution or of its task causes another reconciliation.
+    // Executions that end now free their slots only later. Their end causes another reconciliation, which
+    // gets here again.
     if !context.state.list_startable_runs(job).is_empty() {
         changes.change_execution(Command::StartWaitingRuns { service: job.id });
     }

@@ -15,12 +15,12 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
     let max_kept = find_max_kept_tasks(context);
     for slot in context.slots() {
         let ended = slot.tasks.iter().copied().filter(|task| task.is_final());
-        let (removed, mut surplus): (Vec<_>, Vec<_>) =
+        let (removed, history): (Vec<_>, Vec<_>) =
             ended.partition(|task| task.desired == DesiredState::Remove);
-        let listed = select_tasks_of_executions(context.service, &surplus);
-        // The tasks are sorted from the oldest to the newest, so the newest are kept.
-        surplus.truncate(surplus.len().saturating_sub(max_kept));
-        surplus.retain(|task| !listed.contains(&task.id));
+        let of_executions = select_tasks_of_executions(context.service, &history);
+        // The tasks are sorted from the oldest to the newest, so the newest `max_kept` stay.
+        let oldest = &history[..history.len().saturating_sub(max_kept)];
+        let surplus = oldest.iter().copied().filter(|task| !of_executions.contains(&task.id));
         for task in removed.into_iter().chain(surplus) {
             changes.delete_task(task);
         }
@@ -30,17 +30,19 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
     }
 }
 
-/// Returns the first and the last attempt of each execution that users see, among the ended tasks of a slot.
-/// Logs are kept as long as their tasks.
+/// Returns the first and the last attempt of each recorded execution (run) of a job, among the `ended` tasks
+/// of a slot. These tasks are kept, because their logs are deleted with them.
 fn select_tasks_of_executions(service: &Service, ended: &[&Arc<Task>]) -> Vec<TaskId> {
-    let mut attempts: BTreeMap<u64, [TaskId; 2]> = BTreeMap::new();
+    // Both maps have the number of the execution as their key.
+    let mut first_attempts: BTreeMap<u64, TaskId> = BTreeMap::new();
+    let mut last_attempts: BTreeMap<u64, TaskId> = BTreeMap::new();
     for task in ended {
         if let Some(execution) = service.find_execution(task) {
-            let [_first, last] = attempts.entry(execution.number).or_insert([task.id; 2]);
-            *last = task.id;
+            first_attempts.entry(execution.number).or_insert(task.id);
+            last_attempts.insert(execution.number, task.id);
         }
     }
-    attempts.into_values().flatten().collect()
+    first_attempts.into_values().chain(last_attempts.into_values()).collect()
 }
 
 /// Stops a service that is being removed, after the services that depend on it, and deletes it when it has no
@@ -84,10 +86,12 @@ fn find_max_kept_tasks(context: &Context<'_>) -> usize {
     context.limits.max_ended_tasks.max(counted_tasks).max(2)
 }
 
-/// Returns whether `task` must not be marked as orphaned, however long its node is down: the task may still
-/// run there and write to the same data as its successor. Only users can know that the machine is off. Data
-/// on a network file system is protected even without a successor, because the service may be scaled up or
-/// created again later.
+/// Returns whether `task` must not be marked as orphaned, however long its node is down. The task may still
+/// run there, and only users can know that the machine is off. This matters in two cases:
+///
+/// * The task writes data, and will get a successor that would write to the same data.
+/// * The task writes to storage that other nodes share. This holds even without a successor, because the
+///   service may be scaled up or created again later.
 fn must_wait_for_node(context: &Context<'_>, task: &Task) -> bool {
     let mut live_tasks = context.state.slot_tasks(task.service, task.slot).filter(|other| !other.is_final());
     let was_scaled_down = task.desired == DesiredState::Remove && live_tasks.all(|other| other.id == task.id);

@@ -39,12 +39,16 @@ pub(super) fn continue_move(
         return SlotMove::Absent;
     }
     let wanted: Vec<&Task> = slot.wanted().map(|task| &**task).collect();
-    // A failed successor needs no restart while the previous task continues.
-    let is_spare = |ended: &Task| ended.rebalances && wanted.iter().any(|previous| previous.id < ended.id);
-    for ended in slot.unreplaced().filter(|ended| is_spare(ended)) {
+    // A failed successor needs no restart while the previous task continues, so `Shutdown` marks it as
+    // replaced.
+    let is_failed_successor =
+        |ended: &Task| ended.rebalances && wanted.iter().any(|previous| previous.id < ended.id);
+    for ended in slot.unreplaced().filter(|ended| is_failed_successor(ended)) {
         changes.set_desired(ended, DesiredState::Shutdown);
     }
+    // A slot that is being moved has exactly two tasks that should run, the older one first.
     let [previous, successor] = wanted[..] else { return SlotMove::Absent };
+    // If either task does not match the current template, an update has overtaken the move.
     if !successor.rebalances || !context.current.contains(previous) || !context.current.contains(successor) {
         return SlotMove::Absent;
     }

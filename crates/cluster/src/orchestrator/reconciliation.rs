@@ -1,5 +1,5 @@
-//! Collects the changes of a reconciliation, and creates commands from them. The order of the commands is
-//! safe even if only the first of them are applied.
+//! Collects the changes of a reconciliation, and creates commands from them. The commands are ordered so that
+//! it is safe to apply only some of the first ones, as happens if the leader fails.
 
 use super::{Limits, ReconcileQueue, Reconciliation};
 use crate::{

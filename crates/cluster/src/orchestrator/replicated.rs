@@ -20,6 +20,7 @@ use std::{
 
 /// Reconciles the tasks of a replicated service: `replicas` slots with one task each.
 pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut ReconciliationBuilder) {
+    // In a leaving slot, all tasks are being removed, so it does not count as a replica.
     let (leaving, mut slots): (Vec<_>, Vec<_>) = context.slots().partition(SlotTasks::is_leaving);
     let wanted = replicas as usize;
     if slots.len() > wanted {
@@ -32,12 +33,15 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
         slots.sort_by_key(|slot| slot.slot);
     }
     let missing = wanted - slots.len();
-    let numbers: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
+    let taken: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
+    // An update that still tests its first tasks (canaries) has its own rules for the existing slots.
     if context.service.runs_canary() {
         canary::reconcile(context, &slots, changes);
-        add_slots(context, missing, &numbers, &leaving, changes);
+        add_slots(context, missing, &taken, &leaving, changes);
         return;
     }
+    // While an update is blocked, an empty slot may get a task of the previous version. Such a slot needs
+    // nothing else now.
     slots.retain(|slot| !fallback::restore_slot(context, slot, changes));
     let reconciled_slots: Vec<ReconciledSlot<'_>> = slots
         .into_iter()
@@ -47,7 +51,7 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
             ReconciledSlot { slot, result, can_update: true }
         })
         .collect();
-    add_slots(context, missing, &numbers, &leaving, changes);
+    add_slots(context, missing, &taken, &leaving, changes);
     let has_all_tasks = missing == 0;
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
@@ -93,9 +97,13 @@ enum RemovalGroup {
     Running,
 }
 
-/// Sorts slots by the order of their removal. Within the last two groups, slots on nodes with many tasks of
-/// the service come first: the key counts the tasks on the node up to this slot, so that the remaining tasks
-/// are spread evenly. Among equal slots, the highest number comes first.
+/// Sorts slots by the order of their removal:
+///
+/// 1. By their `RemovalGroup`.
+/// 2. Among slots with a node, by the load of that node. The slots of each node are numbered 1, 2, 3 and so
+///    on, and higher numbers come first. So the fullest nodes lose tasks first, and the remaining tasks are
+///    spread evenly.
+/// 3. By their slot number, the highest first.
 fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
     let mut tasks_per_node: BTreeMap<NodeId, usize> = BTreeMap::new();
     slots.sort_by_cached_key(|slot| {

@@ -1,6 +1,10 @@
 //! Ensures that slots have a task: replaces tasks that cannot stay on their node, restarts ended tasks by the
 //! restart policy, and lets prepared tasks (desired state `Ready`) run when their turn has come. A lost task
 //! is one whose slot was taken away because its node is down. It may still run there.
+//!
+//! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by
+//! themselves, and have no successor yet. A *last attempt* is a task whose process may start at most once,
+//! and may have started. It gets no successor.
 
 use super::{
     backoff,
@@ -11,9 +15,9 @@ use super::{
 };
 use crate::{
     ids::Timestamp,
-    model::{DesiredState, RestartCondition, Task, TaskState},
+    model::{DesiredState, RestartCondition, RestartPolicy, Task, TaskState},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept
 /// for this purpose. A higher `max_attempts` means unlimited.
@@ -30,13 +34,18 @@ pub(super) enum SlotResult {
     Finished,
 }
 
-/// Ensures that a slot has a task.
+/// Ensures that a slot has a task. The first case that applies is handled:
+///
+/// 1. A lost task has returned with its node: one task keeps the slot.
+/// 2. A task has to leave its node: it waits for its dependents, hands over to a successor, or is replaced at
+///    once.
+/// 3. The slot has no wanted task: the restart policy decides.
+/// 4. Otherwise, a prepared task starts when its turn has come.
 pub(super) fn reconcile_slot(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
 ) -> SlotResult {
-    // If nodes of lost tasks have returned, this decides which task keeps the slot.
     if lost_tasks::resolve_returned_tasks(context, slot, changes) {
         return SlotResult::Replacing;
     }
@@ -47,25 +56,12 @@ pub(super) fn reconcile_slot(
         delay.reconcile_afterwards(context, changes);
         return SlotResult::Replacing;
     }
+    // With start-first updates, a task on a drained node serves until its successor runs.
     if let Some(result) = handover::replace_successor_first(context, slot, &leaving, &remaining, changes) {
         return result;
     }
-    if let Some(first) = leaving.first() {
-        // Only a limited number of tasks moves to other nodes in each interval.
-        if !changes.take_move(|| context.count_remaining_moves()) {
-            changes.reconcile_at(context.service.id, context.now.plus(context.limits.move_interval));
-            return SlotResult::Replacing;
-        }
-        for task in &leaving {
-            lost_tasks::release_slot(context, task, changes);
-        }
-        let version = context.successor_version(first.template_version);
-        if remaining.is_empty() && !context.has_had_last_attempt(slot, version) {
-            // If the task was still waiting for its restart delay, the successor waits for the rest of it.
-            let hold_until = first.hold_until.filter(|until| *until > context.now);
-            let start = choose_delayed_start(context, slot, hold_until);
-            changes.create_task(context.service.id, slot.slot, version, start);
-        }
+    if !leaving.is_empty() {
+        replace_leaving_tasks(context, slot, &leaving, &remaining, changes);
         return SlotResult::Replacing;
     }
     if remaining.is_empty() {
@@ -73,6 +69,32 @@ pub(super) fn reconcile_slot(
     }
     run_waiting_tasks(context, slot, changes);
     SlotResult::HasTask
+}
+
+/// Takes the slot from the `leaving` tasks, and creates a successor unless a `remaining` task fills the slot.
+fn replace_leaving_tasks(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+    leaving: &[&Arc<Task>],
+    remaining: &[&Arc<Task>],
+    changes: &mut ReconciliationBuilder,
+) {
+    let Some(oldest) = leaving.first() else { return };
+    // Only a limited number of tasks moves to other nodes in each interval.
+    if !changes.take_move(|| context.count_remaining_moves()) {
+        changes.reconcile_at(context.service.id, context.now.plus(context.limits.move_interval));
+        return;
+    }
+    for task in leaving {
+        lost_tasks::release_slot(context, task, changes);
+    }
+    let version = context.successor_version(oldest.template_version);
+    if remaining.is_empty() && !context.has_had_last_attempt(slot, version) {
+        // If the task was still waiting for its restart delay, the successor waits for the rest of it.
+        let hold_until = oldest.hold_until.filter(|until| *until > context.now);
+        let start = choose_delayed_start(context, slot, hold_until);
+        changes.create_task(context.service.id, slot.slot, version, start);
+    }
 }
 
 /// Creates the next task in a slot without a task, or keeps a lost task whose node has returned.
@@ -130,8 +152,8 @@ pub(super) fn choose_start(context: &Context<'_>, slot: &SlotTasks<'_>) -> Start
 
 /// Returns when a new task may run: at once, or after `not_before` and the end of the slot's other tasks.
 fn choose_delayed_start(context: &Context<'_>, slot: &SlotTasks<'_>, not_before: Option<Timestamp>) -> Start {
-    // A task on a node that is down may still run. If it writes data, the node of its successor decides
-    // whether both may run, and the successor has no node yet.
+    // A task on a node that is down may still run. If it writes data, it depends on the successor's node
+    // whether both may run. The successor has no node yet, so it is only prepared for now.
     let may_write = |task: &Task| !task.is_final() && context.service.writes_data(task.template_version);
     let is_occupied = slot.tasks.iter().any(|task| context.is_live(task) || may_write(task));
     // A task of a removed service with the same name may still write too.
@@ -150,15 +172,16 @@ pub(super) fn run_waiting_tasks(
             changes.reconcile_at(context.service.id, until);
             continue;
         }
-        // An unplaced task may never be placed, so it must not block a placed task of its slot.
-        let may_wait = task.node.is_none() && slot.wanted().any(|other| other.node.is_some());
-        if !may_wait && context.state.find_blocking_task((&**task).into()).is_none() {
+        // Only one task of a slot is let run. A task without a node may never get one, so it leaves the turn
+        // to a task of its slot that has a node.
+        let leaves_turn = task.node.is_none() && slot.wanted().any(|other| other.node.is_some());
+        if !leaves_turn && context.state.find_blocking_task((&**task).into()).is_none() {
             changes.set_desired(task, DesiredState::Running);
         }
     }
 }
 
-/// Returns the earliest start of a successor of `ended`, or `None` if there is to be no successor.
+/// Returns the earliest start of a successor of `ended`, or `None` if the restart policy allows no successor.
 pub(super) fn next_start_time(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -169,7 +192,8 @@ pub(super) fn next_start_time(
     if context.state.is_last_attempt(ended) {
         return None;
     }
-    // If the node caused the end, the restart policy and its delay do not apply.
+    // If the node caused the end, the restart policy and its delay do not apply. An orphaned task is replaced
+    // at once, and after trouble such as a full disk, only the backoff applies.
     if ended.status.state == TaskState::Orphaned {
         return Some(context.now);
     }
@@ -182,29 +206,36 @@ pub(super) fn next_start_time(
         RestartCondition::OnFailure => !completed,
         RestartCondition::Any => !(completed && context.service.spec.mode.is_job()),
     };
-    if !is_restarted {
+    if !is_restarted || has_used_all_attempts(context, slot, ended, policy) {
         return None;
-    }
-    if let Some(max_attempts) =
-        policy.max_attempts.filter(|max_attempts| *max_attempts <= MAX_COUNTED_RESTARTS)
-    {
-        let since = context.rollout_start(ended.template_version);
-        let ends = slot.tasks.iter().filter(|task| {
-            let counts = task.template_version == ended.template_version
-                && task.created >= since
-                && ended_by_itself(task)
-                && !task.status.node_trouble;
-            let is_in_window = policy.window.is_zero()
-                || ended.status.since.duration_since(task.status.since) < policy.window.to_duration();
-            counts && is_in_window
-        });
-        // The first of these tasks was no restart.
-        if ends.count() > max_attempts as usize {
-            return None;
-        }
     }
     let delay = backoff::find_restart_delay(slot, ended, policy.delay.to_duration());
     Some(ended.status.since.plus(delay))
+}
+
+/// Returns whether the slot of `ended` has had the policy's `max_attempts` restarts within its `window`.
+fn has_used_all_attempts(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+    ended: &Task,
+    policy: &RestartPolicy,
+) -> bool {
+    let Some(max_attempts) = policy.max_attempts.filter(|max| *max <= MAX_COUNTED_RESTARTS) else {
+        return false;
+    };
+    // A rollback uses a template again, and then starts a new count.
+    let rollout_start = context.rollout_start(ended.template_version);
+    let attempts = slot.tasks.iter().filter(|task| {
+        let is_attempt = task.template_version == ended.template_version
+            && task.created >= rollout_start
+            && ended_by_itself(task)
+            && !task.status.node_trouble;
+        let is_in_window = policy.window.is_zero()
+            || ended.status.since.duration_since(task.status.since) < policy.window.to_duration();
+        is_attempt && is_in_window
+    });
+    // The first attempt was no restart, so one more attempt than `max_attempts` is allowed.
+    attempts.count() > max_attempts as usize
 }
 
 /// Returns whether a task ended without being asked to.

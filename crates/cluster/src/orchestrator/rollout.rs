@@ -2,7 +2,8 @@
 //! tasks, and pauses or rolls back when too many of them fail.
 //!
 //! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by
-//! themselves. The desired state `Shutdown` stops a task, or marks an ended one as replaced.
+//! themselves. `context.current` contains the tasks that match the current template. The desired state
+//! `Shutdown` stops a task, or marks an ended one as replaced.
 //!
 //! # States
 //!
@@ -81,57 +82,87 @@ pub(super) fn continue_rollout(
         return;
     }
 
-    // Count the slots that are being updated, and retry failed replacements.
-    let mut slots_progress: Vec<(SlotProgress, &ReconciledSlot<'_>)> = slots
-        .iter()
-        .filter(|reconciled| reconciled.can_update)
-        .map(|reconciled| (find_slot_progress(context, reconciled), reconciled))
-        .collect();
+    let RolloutProgress { slots_in_progress, outdated, are_all_done } =
+        continue_slots(context, slots, changes);
+    start_outdated_slots(context, outdated, slots_in_progress, changes);
+    if has_all_tasks
+        && are_all_done
+        && let Some(rollout) = active
+    {
+        complete_rollout(context, rollout, slots, changes);
+    }
+}
+
+/// Progress of all slots that can be updated.
+struct RolloutProgress<'a> {
+    /// Number of slots that count towards the parallelism.
+    slots_in_progress: usize,
+    outdated: Vec<OutdatedSlot<'a>>,
+    /// True if the rollout has nothing left to do in any slot.
+    are_all_done: bool,
+}
+
+/// Slot whose update has not begun.
+struct OutdatedSlot<'a> {
+    slot: &'a SlotTasks<'a>,
+    /// True if its old task is running.
+    is_running: bool,
+}
+
+/// Sums up the progress of the slots, and retries their failed replacements.
+fn continue_slots<'a>(
+    context: &Context<'_>,
+    slots: &'a [ReconciledSlot<'a>],
+    changes: &mut ReconciliationBuilder,
+) -> RolloutProgress<'a> {
     let mut slots_in_progress = 0;
-    let mut is_complete = has_all_tasks;
-    for (slot_progress, reconciled) in &slots_progress {
-        match slot_progress {
+    let mut outdated = Vec::new();
+    let mut are_all_done = true;
+    for reconciled in slots.iter().filter(|reconciled| reconciled.can_update) {
+        match find_slot_progress(context, reconciled) {
             // `Exhausted`: the old task continues, because new ones failed as often as the restart policy
             // allows.
-            SlotProgress::Updated | SlotProgress::Exhausted => {}
+            SlotProgress::Updated | SlotProgress::Exhausted => continue,
             SlotProgress::InProgress { until } => {
-                is_complete = false;
                 slots_in_progress += 1;
                 if let Some(until) = until {
-                    changes.reconcile_at(context.service.id, *until);
+                    changes.reconcile_at(context.service.id, until);
                 }
             }
             // A task is being replaced, for example after a failure, or waits for a node. Other slots are
             // updated meanwhile.
-            SlotProgress::Retrying | SlotProgress::AwaitingNode => is_complete = false,
-            SlotProgress::CanRetry { at } => {
-                is_complete = false;
-                retry_replacement(context, &reconciled.slot, *at, changes);
+            SlotProgress::Retrying | SlotProgress::AwaitingNode => {}
+            SlotProgress::CanRetry { at } => retry_replacement(context, &reconciled.slot, at, changes),
+            SlotProgress::Outdated { is_running } => {
+                outdated.push(OutdatedSlot { slot: &reconciled.slot, is_running });
             }
-            SlotProgress::Outdated { .. } => is_complete = false,
         }
+        are_all_done = false;
     }
-    // Begin with further slots, as far as the parallelism allows.
+    RolloutProgress { slots_in_progress, outdated, are_all_done }
+}
+
+/// Begins the update of as many outdated slots as the parallelism allows.
+fn start_outdated_slots(
+    context: &Context<'_>,
+    mut outdated: Vec<OutdatedSlot<'_>>,
+    slots_in_progress: usize,
+    changes: &mut ReconciliationBuilder,
+) {
     let parallelism = match context.update_config().parallelism {
         0 => usize::MAX,
         max_slots => max_slots as usize,
     };
-    slots_progress.retain(|(slot_progress, _)| matches!(slot_progress, SlotProgress::Outdated { .. }));
     // Slots without a running task come first, because their replacement interrupts no task.
-    slots_progress.sort_by_key(|(slot_progress, reconciled)| {
-        (*slot_progress == SlotProgress::Outdated { is_running: true }, reconciled.slot.slot)
-    });
-    for (_, reconciled) in slots_progress.iter().take(parallelism.saturating_sub(slots_in_progress)) {
+    outdated.sort_by_key(|outdated| (outdated.is_running, outdated.slot.slot));
+    for next in outdated.into_iter().take(parallelism.saturating_sub(slots_in_progress)) {
         // The number of tasks that are created at a time is limited. The next reconciliation creates the
         // rest.
         if !changes.can_create_task() {
             changes.reconcile_at(context.service.id, context.now);
             break;
         }
-        start_replacement(context, &reconciled.slot, changes);
-    }
-    if is_complete && let Some(rollout) = active {
-        complete_rollout(context, rollout, slots, changes);
+        start_replacement(context, next.slot, changes);
     }
 }
 
@@ -155,40 +186,40 @@ pub(super) fn stop_replaced_tasks(
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
 ) {
+    // A rebalancing also gives a slot two tasks, and decides by itself which one stops.
     if continue_move(context, slot, changes) == SlotMove::InProgress {
         return;
     }
-    // A task that leaves a drained node later is not surplus: its successor does not run yet.
+    // A task that serves on a drained node until its successor runs is left to `handover`.
     let wanted = slot.wanted().filter(|task| !handover::awaits_successor(context, task));
-    let (current, old): (Vec<_>, Vec<_>) = wanted.partition(|task| context.current.contains(task));
-    let (new, surplus) = split_most_advanced(context, current);
-    surplus.into_iter().for_each(|task| changes.set_desired(task, DesiredState::Shutdown));
-    let Some(new) = new else {
+    let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = wanted.partition(|task| context.current.contains(task));
+    let Some(new) = keep_most_advanced(context, new_tasks, changes) else {
         // The most advanced old task continues until the slot is updated.
-        let (_, surplus) = split_most_advanced(context, old);
-        surplus.into_iter().for_each(|task| changes.set_desired(task, DesiredState::Shutdown));
+        keep_most_advanced(context, old_tasks, changes);
         return;
     };
     let is_running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
-    if context.is_paused() && new.desired == DesiredState::Ready && old.iter().any(is_running) {
+    if context.is_paused() && new.desired == DesiredState::Ready && old_tasks.iter().any(is_running) {
         // The rollout is paused, so the running task is kept, and the new one does not replace it.
         changes.set_desired(new, DesiredState::Shutdown);
         return;
     }
-    for old in old {
+    for old in old_tasks {
         if can_take_over(context, new, old) {
             changes.set_desired(old, DesiredState::Shutdown);
         }
     }
     if new.status.state == TaskState::Running {
-        // Earlier tasks that ended are now replaced, and no longer count for restarts.
-        let earlier = slot.unreplaced().filter(|task| task.id < new.id);
-        earlier.for_each(|task| changes.set_desired(task, DesiredState::Shutdown));
+        // Earlier tasks that ended are now replaced, so they cause no restart.
+        for ended in slot.unreplaced().filter(|task| task.id < new.id) {
+            changes.set_desired(ended, DesiredState::Shutdown);
+        }
     }
 }
 
-/// Returns whether `old` may stop for `new`. No running task stops for a new task that has no node or cannot
-/// be prepared. If the new task needs the resources of the old one, the scheduler stops the old one.
+/// Returns whether `old` may stop for `new`. With start-first, `new` must be running. With stop-first, it
+/// must have a node and be prepared, unless `old` has no node either. If `new` fits on no node because `old`
+/// occupies the resources, the scheduler stops `old`.
 pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bool {
     // Deliberate bug, which only tests activate.
     if planted_bugs::is_active(Bug::StoppedWithoutReplacement) {
@@ -200,38 +231,48 @@ pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bo
     old.node.is_none() || new.status.state >= TaskState::Ready
 }
 
-/// Splits off the most advanced task, the latest among equals. Canaries come last, because they get few
-/// requests or none.
-fn split_most_advanced<'a>(
+/// Returns the most advanced of `tasks`, and stops the others. Among equals, the latest wins. A canary (a
+/// task of a version that is still being tested) loses against any other task, because it gets few requests
+/// or none.
+fn keep_most_advanced<'a>(
     context: &Context<'_>,
     mut tasks: Vec<&'a Arc<Task>>,
-) -> (Option<&'a Arc<Task>>, Vec<&'a Arc<Task>>) {
+    changes: &mut ReconciliationBuilder,
+) -> Option<&'a Arc<Task>> {
     tasks.sort_by_key(|task| (!context.service.is_canary(task), task.status.state, task.id));
-    (tasks.pop(), tasks)
+    let most_advanced = tasks.pop();
+    for task in tasks {
+        changes.set_desired(task, DesiredState::Shutdown);
+    }
+    most_advanced
 }
 
 /// Creates the task that moves a slot to the new template. The most advanced existing task continues until
 /// the new one can take over.
 fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
-    let (old, others) = split_most_advanced(context, slot.wanted().collect());
-    // A task that starts first waits only for tasks of a removed service with the same name. Others also wait
-    // for the end of the slot's old task.
+    let old = keep_most_advanced(context, slot.wanted().collect(), changes);
+    // With start-first, the new task waits only for tasks of a removed service with the same name. Otherwise
+    // it also waits for the end of the slot's old task.
     let start = match old {
         Some(old) if service.starts_successor_first(old.template_version, service.template_version) => {
             context.choose_first_start(slot.slot)
         }
         _ => restart::choose_start(context, slot),
     };
-    // Below feature level 4, two waiting tasks of a slot would wait for each other for ever.
-    let must_stop_now =
-        |old: &&Arc<Task>| old.desired == DesiredState::Ready && context.state.level() < Level::FOURTH;
-    // A lost task that returned after the new one has ended would be updated again, and the new program would
-    // run twice.
-    let interrupted = slot.tasks.iter().copied().filter(|task| context.state.is_interrupted(task));
-    for task in
-        others.into_iter().chain(old.filter(must_stop_now)).chain(slot.unreplaced()).chain(interrupted)
+    // Below feature level 4, two waiting tasks of a slot would wait for each other for ever, so a waiting old
+    // task stops now.
+    if let Some(old) = old
+        && old.desired == DesiredState::Ready
+        && context.state.level() < Level::FOURTH
     {
+        changes.set_desired(old, DesiredState::Shutdown);
+    }
+    // An interrupted task may start only once, and was lost or stopped before it ended. If it returned with
+    // its node after the new task has ended, the slot would be updated again, and the new process would run
+    // twice. So it is stopped for good.
+    let interrupted = slot.tasks.iter().copied().filter(|task| context.state.is_interrupted(task));
+    for task in slot.unreplaced().chain(interrupted) {
         changes.set_desired(task, DesiredState::Shutdown);
     }
     changes.create_task(service.id, slot.slot, service.template_version, start);
@@ -246,6 +287,8 @@ fn retry_replacement(
     changes: &mut ReconciliationBuilder,
 ) {
     let target = context.service.template_version;
+    // If the last attempt failed during its preparation, the next one is not even created before its backoff
+    // ends.
     let last = slot.unreplaced().filter(|task| task.template_version == target).last();
     let preparation_time = last.and_then(|ended| backoff::find_next_preparation_time(slot, ended));
     if let Some(later) = preparation_time.filter(|time| *time > context.now) {
@@ -272,7 +315,8 @@ pub(super) fn handle_failure(
     changes: &mut ReconciliationBuilder,
 ) -> bool {
     let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
-    // Nobody watches an update that the cluster has begun by itself. A canary exists to be given up.
+    // Two kinds of updates always roll back: an automatic image update, because nobody watches it, and an
+    // update with canaries, whose purpose is to be given up if they fail.
     let action = if context.service.is_installing_image() || context.service.runs_canary() {
         FailureAction::Rollback
     } else {
@@ -284,6 +328,7 @@ pub(super) fn handle_failure(
         (RolloutState::Updating, _) => RolloutState::Paused,
         _ => RolloutState::RollbackPaused,
     };
+    // A rollback must stay within the rights of the user who made the update. Otherwise the update pauses.
     if next == RolloutState::RollingBack
         && let Err(refusal) = check_automatic_rollback(context.state, context.service, rollout.from)
     {
@@ -303,6 +348,7 @@ fn complete_rollout(
     slots: &[ReconciledSlot<'_>],
     changes: &mut ReconciliationBuilder,
 ) {
+    // A new task that has not run yet, or whose node is not ready, has not shown that the new version works.
     if progress::has_unobserved_task(context, slots) {
         return;
     }

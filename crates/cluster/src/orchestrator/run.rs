@@ -30,8 +30,8 @@ pub(super) fn reconcile(context: &Context<'_>, run: Run, changes: &mut Reconcili
         restart::run_waiting_tasks(context, &slot, changes);
     }
     if run.remove && context.state.tasks_of(context.service.id).all(|task| task.is_final()) {
-        // Below feature level 4, some controllers cannot remove the volumes. Standalone containers exist only
-        // from this level on.
+        // The anonymous volumes stay, because `wharf run` also works below feature level 4, where some
+        // controllers cannot remove them. Standalone containers exist only from that level on.
         changes.remove_service(&context.service.name, AnonymousVolumes::Keep);
     }
 }

@@ -1,4 +1,5 @@
-//! Jobs with a schedule: decides whether an execution starts, waits or is skipped when it is due.
+//! Jobs with a schedule: decides whether an execution (a run of the job) starts, waits or is skipped when it
+//! is due.
 
 use super::{
     context::Context,
@@ -15,7 +16,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Times of a schedule that have come and are not handled yet.
+/// Times of a schedule that have come and are not handled yet. There are several if earlier ones were missed.
 #[derive(Clone, Copy)]
 struct Due<'a> {
     schedule: &'a Schedule,
@@ -43,11 +44,12 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
 fn find_due_times<'a>(context: &Context<'a>, changes: &mut ReconciliationBuilder) -> Option<Due<'a>> {
     let service = context.service;
     let schedule = service.spec.active_schedule()?;
-    // The leader that accepted the schedule has checked it.
+    // This does not fail, because the leader that accepted the schedule has checked it.
     let timetable = Timetable::parse(schedule).ok()?;
     if let Some(next) = timetable.find_next(context.now) {
         changes.reconcile_at(service.id, next);
     }
+    // All times up to `handled_until` were started or skipped.
     let last = timetable.find_last(service.handled_until, context.now)?;
     // Tests activate this bug to prove that the simulation detects it.
     if planted_bugs::is_active(Bug::LateRunsDropped) {
@@ -60,6 +62,8 @@ fn find_due_times<'a>(context: &Context<'a>, changes: &mut ReconciliationBuilder
     Some(Due { schedule, first: timetable.find_next(service.handled_until)?, last })
 }
 
+/// Reconciles the running execution, and ends it once it has a result. If it is still active when the next
+/// one is `due`, the schedule's `overlap` decides: the next one waits, replaces it, or is skipped.
 fn reconcile_running(
     context: &Context<'_>,
     running: &Execution,
@@ -98,12 +102,14 @@ fn start(context: &Context<'_>, due: Due<'_>, changes: &mut ReconciliationBuilde
     changes.change_execution(Command::StartExecution { service: context.service.id, due: due.last });
 }
 
+/// Returns whether the schedule's `start_deadline` has passed for the last due time.
 fn is_too_late(context: &Context<'_>, due: Due<'_>) -> bool {
     due.schedule
         .start_deadline
         .is_some_and(|deadline| context.now.duration_since(due.last) > deadline.to_duration())
 }
 
+/// Records that the execution of the time `due` does not start. This marks all times up to `due` as handled.
 fn skip(context: &Context<'_>, due: Timestamp, reason: &str, changes: &mut ReconciliationBuilder) {
     changes.change_execution(Command::SkipExecution {
         service: context.service.id,

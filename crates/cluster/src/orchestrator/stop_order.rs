@@ -20,8 +20,8 @@ const MAX_DRIVER_DELAY: Duration = Duration::from_secs(2 * 60);
 /// Delay before a task is stopped on which other tasks depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StopDelay {
-    /// Latest end of the delay; `None` if it is not known yet, because a dependent has not been asked to
-    /// stop.
+    /// Latest end of the delay. It is `None` if it is not known yet: a dependent has not been asked to stop,
+    /// or a CSI volume is still on the node.
     until: Option<Timestamp>,
 }
 
@@ -40,13 +40,16 @@ impl StopDelay {
 pub(super) fn find_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
     let service = context.service;
     let dependents = context.state.removing_services_in(&service.name.stack).filter(|other| {
+        // For a service that is being removed, `updated` is the start of the removal.
         other.updated <= service.updated && other.spec.depends_on.contains_key(&*service.name.service)
     });
     find_delay(context, dependents.flat_map(|other| context.state.tasks_of(other.id)))
         .or_else(|| find_driver_removal_delay(context))
 }
 
-/// Returns the delay for a removed CSI driver with volumes whose tasks have ended, or are being removed too.
+/// Returns the delay if the removed service is a CSI driver that still has to unmount or detach a volume. It
+/// waits only for attachments whose tasks have ended or are being removed too, and for at most
+/// `MAX_DRIVER_DELAY`.
 fn find_driver_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
     let state = context.state;
     let until = context.service.updated.plus(MAX_DRIVER_DELAY);
@@ -60,7 +63,8 @@ fn find_driver_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
     must_wait.then_some(StopDelay { until: Some(until) })
 }
 
-/// Returns whether `task` is the plugin of a CSI driver that has yet to take a volume from its node.
+/// Returns whether `task` is the node plugin of a CSI driver, and a volume of that driver is still in use on
+/// its node.
 fn has_csi_volumes(context: &Context<'_>, task: &Task) -> bool {
     let driver = context.state.template_of(task).and_then(|template| template.container.csi_driver.as_ref());
     let (Some(driver), Some(node)) = (driver, task.node) else { return false };
@@ -115,8 +119,9 @@ fn find_delay<'a>(
     if context.state.level() < Level::FOURTH {
         return None;
     }
-    let mut latest = None;
+    let mut latest_end = context.now;
     for task in dependents.filter(|task| is_running(context, task)) {
+        // This dependent has not been asked to stop yet, so its grace period has not begun.
         if task.desired <= DesiredState::Running {
             return Some(StopDelay { until: None });
         }
@@ -124,8 +129,7 @@ fn find_delay<'a>(
             .state
             .template_of(task)
             .map_or(Millis::ZERO, |template| template.container.stop_grace_period);
-        let until = task.stopping.plus(grace).plus(END_REPORT_DELAY);
-        latest = latest.max(Some(until).filter(|until| *until > context.now));
+        latest_end = latest_end.max(task.stopping.plus(grace).plus(END_REPORT_DELAY));
     }
-    latest.map(|until| StopDelay { until: Some(until) })
+    (latest_end > context.now).then_some(StopDelay { until: Some(latest_end) })
 }

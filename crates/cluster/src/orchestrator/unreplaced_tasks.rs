@@ -1,9 +1,10 @@
 //! Finds the slots that stay empty because their tasks failed as often as the restart policy allows, so that
-//! users can be told.
+//! users can be told. A slot also stays empty if its task is *interrupted*: its process may start at most
+//! once, and was lost or stopped before it had ended.
 
 use super::{
     Limits,
-    context::Context,
+    context::{Context, SlotTasks},
     global,
     restart::{ended_by_itself, next_start_time},
 };
@@ -19,70 +20,84 @@ const MAX_SLOT_FAILURES: usize = 3;
 
 /// Returns the reason if a slot of the current version has used up its attempts, or keeps failing.
 pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Option<String> {
+    let mut unreplaced = find_unreplaced_tasks(state, service).into_iter().filter_map(|id| state.task(id));
+    // While an update tests its first tasks (canaries), only they have the current version.
+    let given_up = unreplaced.find(|task| !service.runs_canary() || service.is_canary(task));
+    let task = given_up.or_else(|| find_repeated_failure(state, service))?;
+    let reason = if task.status.message.is_empty() { "its program has ended" } else { &*task.status.message };
+    Some(format!("{} {}: {reason}", state.task_name(task), task.status.state))
+}
+
+/// Returns the last task of a slot in which the current version has ended at least `MAX_SLOT_FAILURES` times,
+/// unless that task has completed as intended. Ends that a node has caused do not count.
+fn find_repeated_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
     let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
-    let may_end =
+    let is_meant_to_end =
         service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
     let is_attempt = |task: &Task| {
         let is_current = task.template_version == service.template_version && task.created >= started;
         is_current && ended_by_itself(task) && !task.status.node_trouble
     };
-    let mut unreplaced = find_unreplaced_tasks(state, service).into_iter().filter_map(|id| state.task(id));
-    let given_up = unreplaced.find(|task| !service.runs_canary() || service.is_canary(task));
-    let task = given_up.or_else(|| {
-        state.slots_of(service.id).find_map(|(_, mut attempts)| {
-            attempts.retain(|task| is_attempt(task));
-            if attempts.len() < MAX_SLOT_FAILURES {
-                return None;
-            }
-            let last = *attempts.last()?;
-            (!may_end || last.status.state != TaskState::Complete).then_some(last)
-        })
-    })?;
-    let reason = if task.status.message.is_empty() { "its program has ended" } else { &*task.status.message };
-    Some(format!("{} {}: {reason}", state.task_name(task), task.status.state))
+    state.slots_of(service.id).find_map(|(_, mut attempts)| {
+        attempts.retain(|task| is_attempt(task));
+        if attempts.len() < MAX_SLOT_FAILURES {
+            return None;
+        }
+        let last = *attempts.last()?;
+        let has_succeeded = is_meant_to_end && last.status.state == TaskState::Complete;
+        if has_succeeded { None } else { Some(last) }
+    })
 }
 
 /// Returns the failed and interrupted tasks that are not replaced although the service wants a task in their
 /// slot.
 #[must_use]
 pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
-    // A run (`wharf run`, `docker run`) has a single task, which never gets a successor. Failures of a job
-    // with a schedule are the results of its executions.
+    // These services have no slots that should be filled:
+    // * The single task of `wharf run` or `docker run` never gets a successor.
+    // * A job with a schedule or with parameters reports failures as the results of its runs.
+    // * A job that a rollback has restored does not run.
     if service.removing || service.is_run() || service.spec.has_runs() || service.skips_run() {
         return Vec::new();
     }
     // The context requires limits, but the functions used here ignore them.
     let limits = Limits::default();
     let context = Context::new(state, service, state.now(), &limits);
-    let is_slot_wanted = |slot: Slot| match slot {
-        Slot::Replica(_) => true,
-        Slot::Node(node) => state.node(node).is_some_and(|node| global::can_get_task(&context, node)),
-    };
-    // An update replaces the tasks of older versions, but not before its canary has passed.
-    let stays =
+    context.slots().filter_map(|slot| find_unreplaced_task(&context, &slot)).collect()
+}
+
+/// Returns the task after which a slot stays empty, if there is one.
+fn find_unreplaced_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<TaskId> {
+    let state = context.state;
+    let service = context.service;
+    // A recoverable task is on a node that is down, and can continue if the node returns.
+    let has_task = slot.tasks.iter().any(|task| task.is_wanted() || task.is_recoverable());
+    if has_task || slot.is_leaving() {
+        return None;
+    }
+    // A global service wants no task on a node that cannot get one.
+    if let Slot::Node(node) = slot.slot
+        && !state.node(node).is_some_and(|node| global::can_get_task(context, node))
+    {
+        return None;
+    }
+    // An update fills the slots of older versions, but not while it still tests its canaries.
+    let is_ignored_by_update =
         |task: &Task| context.current.is_equivalent_version(task.template_version) || service.runs_canary();
-    let unreplaced = context.slots().filter_map(|slot| {
-        // A recoverable task is on a node that is down, and can continue if the node returns.
-        let is_continuing = slot.tasks.iter().any(|task| task.is_wanted() || task.is_recoverable());
-        if is_continuing || slot.is_leaving() || !is_slot_wanted(slot.slot) {
-            return None;
-        }
-        if let Some(task) = slot.tasks.iter().find(|task| task.is_final() && state.is_interrupted(task)) {
-            return stays(task).then_some(task.id);
-        }
-        // Find the task that ended by itself and has no successor. For a global job, that can also be a task
-        // that a drain has marked as stopped, because the job does not run again when the node returns.
-        let is_of_global_job = |task: &&Arc<Task>| service.spec.mode == Mode::GlobalJob && task.is_final();
-        let ended =
-            slot.unreplaced().next().or_else(|| slot.tasks.last().copied().filter(is_of_global_job))?;
-        let policy = &context.template(ended.template_version)?.restart;
-        let has_failed = match ended.status.state {
-            TaskState::Failed | TaskState::Rejected => true,
-            // With the condition `Any`, the program is to run for ever, so a successful exit counts, too.
-            TaskState::Complete => policy.condition == RestartCondition::Any && !service.spec.mode.is_job(),
-            _ => false,
-        };
-        (has_failed && stays(ended) && next_start_time(&context, &slot, ended).is_none()).then_some(ended.id)
-    });
-    unreplaced.collect()
+    if let Some(task) = slot.tasks.iter().find(|task| task.is_final() && state.is_interrupted(task)) {
+        return is_ignored_by_update(task).then_some(task.id);
+    }
+    // Find the task that ended by itself and has no successor. For a global job, that can also be a task that
+    // a drain has marked as stopped, because the job does not run again when the node returns.
+    let is_of_global_job = |task: &&Arc<Task>| service.spec.mode == Mode::GlobalJob && task.is_final();
+    let ended = slot.unreplaced().next().or_else(|| slot.tasks.last().copied().filter(is_of_global_job))?;
+    let policy = &context.template(ended.template_version)?.restart;
+    let has_failed = match ended.status.state {
+        TaskState::Failed | TaskState::Rejected => true,
+        // With the condition `Any`, the process is to run for ever, so a successful exit counts, too.
+        TaskState::Complete => policy.condition == RestartCondition::Any && !service.spec.mode.is_job(),
+        _ => false,
+    };
+    let is_restarted = || next_start_time(context, slot, ended).is_some();
+    (has_failed && is_ignored_by_update(ended) && !is_restarted()).then_some(ended.id)
 }

@@ -29,19 +29,24 @@ pub struct DrainImpact {
     pub reason: String,
 }
 
-/// Returns the services with tasks on `node` that no other node can run, if every agent does what it is
-/// asked. A global service always loses its task on `node`, so it counts only if it has no running task left.
+/// Returns the services that would lose tasks if `node` were drained, assuming that every agent does what it
+/// is asked:
+///
+/// * Services with tasks on `node` that no other node can run. A global service always loses its task there,
+///   so it counts only if it has no running task left.
+/// * Services whose tasks would be preempted by the moved tasks, and find no other node.
+/// * Services that are scaled to zero (asleep), and could no longer start.
 ///
 /// # Errors
-/// When the node does not exist.
+/// When the node does not exist, or another command of the simulation is rejected.
 pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Rejection> {
     let mut after = state.clone();
     let mut services = simulate_drain(&mut after, node)?;
     let preempted = super::list_preempted(state, &after).into_iter().filter(|task| task.new_node.is_none());
     services.extend(preempted.filter_map(|task| Some(after.service_named(&task.service)?.id)));
     let impacts = services.iter().filter_map(|id| {
-        // A run is a service whose only task is never replaced. It may have been removed after the end of
-        // this task.
+        // The service of a `wharf run` may be removed when its only task ends, and is then only in the real
+        // state.
         let service = after.service(*id).or_else(|| state.service(*id))?;
         find_impact(&after, service, node)
     });
@@ -59,16 +64,21 @@ pub(super) fn simulate_drain(copy: &mut State, node: NodeId) -> Result<BTreeSet<
     let wanted = load.tasks.iter().filter_map(|id| copy.task(*id)).filter(|task| task.is_wanted());
     let services: BTreeSet<ServiceId> = wanted.map(|task| task.service).collect();
     execute(copy, copy.now(), Command::SetAvailability { node, availability: Availability::Drained })?;
+    // Volumes of the node that are replicated to a standby node fail over to that node.
     super::standbys::promote_standbys(copy, |writer| writer == node)?;
     run_until_stable(copy, SimulatedServices { reconciled: &services, awaited: &services })?;
     Ok(services)
 }
 
+/// Returns the tasks that a service has lost in `after`, the state after the drain of `node`, or `None` if it
+/// has lost none.
 fn find_impact(after: &State, service: &Service, node: NodeId) -> Option<DrainImpact> {
-    let is_running = |state| state == TaskState::Running;
-    let running =
-        after.tasks_of(service.id).filter(|task| task.is_wanted() && is_running(task.status.state)).count();
+    let running = after
+        .tasks_of(service.id)
+        .filter(|task| task.is_wanted() && task.status.state == TaskState::Running)
+        .count();
     let unplaced = after.tasks_of(service.id).filter(|task| task.is_wanted() && task.node.is_none()).count();
+    // These tasks may start only once, and the drain has stopped them before they ended.
     let interrupted = after
         .tasks_of(service.id)
         .filter(|task| task.node == Some(node) && after.is_interrupted(task))

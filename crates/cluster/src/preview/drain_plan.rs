@@ -30,7 +30,8 @@ pub struct DrainPlan {
     pub moves: Vec<PlannedMove>,
     /// Tasks of the node.
     pub tasks: Vec<DrainedTask>,
-    /// Sleeping services that could no longer wake, or whose data would leave the node.
+    /// Services that are scaled to zero (asleep), and that could no longer start, or whose data would leave
+    /// the node.
     pub sleepers: Vec<Sleeper>,
 }
 
@@ -77,11 +78,15 @@ struct VolumeSet {
 /// Plans the drain of `node`. With `moves_volumes`, the volumes that services use there move first.
 ///
 /// # Errors
-/// When the node does not exist.
+/// When the node does not exist, or another command of the simulation is rejected.
 pub fn plan_drain(state: &State, node: NodeId, moves_volumes: bool) -> Result<DrainPlan, Rejection> {
     let mut after = state.clone();
     let sets = if moves_volumes { find_volume_sets(state, node) } else { Vec::new() };
-    let moves = sets.iter().map(|set| plan_move(&mut after, node, set)).collect();
+    let mut moves = Vec::new();
+    for set in &sets {
+        // Each move changes `after`, so the next set sees the capacity that this one takes.
+        moves.push(plan_move(&mut after, node, set));
+    }
     simulate_drain(&mut after, node)?;
     let load = state.load(node);
     let tasks = load.tasks.iter().filter_map(|id| state.task(*id)).filter(|task| task.is_wanted());
@@ -106,7 +111,8 @@ pub fn plan_drain(state: &State, node: NodeId, moves_volumes: bool) -> Result<Dr
     })
 }
 
-/// Returns what has become of a task in `after`.
+/// Returns what has become of a task's slot in `after`: its successor has another node, waits for a node, or
+/// does not exist.
 pub(super) fn find_fate(after: &State, task: &Task) -> Fate {
     let is_elsewhere = |other: &Task| {
         let has_completed = other.id > task.id && other.status.state == TaskState::Complete;
@@ -122,41 +128,54 @@ pub(super) fn find_fate(after: &State, task: &Task) -> Fate {
     }
 }
 
+/// Returns the scheduler's reason why a task has no node.
 pub(super) fn explain_unplaced(state: &State, task: &Task) -> String {
     let reason = state.service(task.service).and_then(|service| service.unplaced.get(&task.template_version));
     reason.map_or_else(|| "no suitable node".to_owned(), ToString::to_string)
 }
 
-/// Returns the volumes with data on `node` that a service would need on another node.
+/// Returns the sets of volumes that have to move away from `node`. Each set has a volume on `node`, and all
+/// volumes that tasks use together with it, directly or through other volumes.
 fn find_volume_sets(state: &State, node: NodeId) -> Vec<VolumeSet> {
     let mut sets: Vec<VolumeSet> = Vec::new();
     for volume in state.volumes().filter(|volume| is_bound_to(state, &volume.name, node)) {
-        let name = &*volume.name;
-        let mut set = VolumeSet::default();
-        let users = state.services_using_volume(name);
-        let users = users.iter().filter_map(|user| state.service_named(user));
-        for service in users.filter(|service| !service.spec.mode.is_global() && !service.is_run()) {
-            // A service may have no task now, and the names of a task may have placeholders.
-            let declared = Vec::from_iter(service.spec.template.container.volume_names().map(Into::into));
-            let used = state.tasks_of(service.id).map(|task| state.volumes_of(task));
-            for names in used.chain([declared]).filter(|names| names.iter().any(|other| other == name)) {
-                set.names.extend(names.into_iter().map(String::from));
-                set.services.insert(service.id);
-            }
-        }
-        // Every node has the other volumes, so they tie no tasks together.
-        set.names.retain(|name| {
-            state.volume(name).is_some_and(|volume| !volume.is_shared() && volume.csi.is_none())
-        });
-        for other in sets.extract_if(.., |other| !other.names.is_disjoint(&set.names)).collect::<Vec<_>>() {
+        let mut set = find_volumes_used_with(state, &volume.name);
+        // Earlier sets that have a volume in common with this one are merged into it.
+        let overlapping: Vec<VolumeSet> =
+            sets.extract_if(.., |other| !other.names.is_disjoint(&set.names)).collect();
+        for other in overlapping {
             set.names.extend(other.names);
             set.services.extend(other.services);
         }
+        // A volume that no movable service uses stays on the node.
         if !set.services.is_empty() {
             sets.push(set);
         }
     }
     sets
+}
+
+/// Returns the services that would need the volume `name` on another node, and the volumes that their tasks
+/// mount together with it. Global services and the containers of `wharf run` and `docker run` do not move, so
+/// they are ignored.
+fn find_volumes_used_with(state: &State, name: &str) -> VolumeSet {
+    let mut set = VolumeSet::default();
+    let users = state.services_using_volume(name);
+    let users = users.iter().filter_map(|user| state.service_named(user));
+    for service in users.filter(|service| !service.spec.mode.is_global() && !service.is_run()) {
+        // Both lists are needed: a service may have no task now, and only a task has the values for
+        // placeholders in the names.
+        let declared = Vec::from_iter(service.spec.template.container.volume_names().map(Into::into));
+        let used = state.tasks_of(service.id).map(|task| state.volumes_of(task));
+        for names in used.chain([declared]).filter(|names| names.iter().any(|other| other == name)) {
+            set.names.extend(names.into_iter().map(String::from));
+            set.services.insert(service.id);
+        }
+    }
+    // Shared volumes are available on every node, so they tie no tasks together.
+    set.names
+        .retain(|name| state.volume(name).is_some_and(|volume| !volume.is_shared() && volume.csi.is_none()));
+    set
 }
 
 /// Returns whether the tasks of a volume have to run on `node`.
@@ -169,14 +188,18 @@ fn is_bound_to(state: &State, name: &str, node: NodeId) -> bool {
 /// Chooses the new node of a set, and moves its volumes there in `copy`.
 fn plan_move(copy: &mut State, from: NodeId, set: &VolumeSet) -> PlannedMove {
     let volumes = Vec::from_iter(set.names.iter().filter(|name| is_bound_to(copy, name, from)).cloned());
-    let to = choose_node(copy, from, set, &volumes).map(|(node, after)| {
-        *copy = after;
-        node
-    });
+    let to = match choose_node(copy, from, set, &volumes) {
+        Ok((node, after)) => {
+            *copy = after;
+            Ok(node)
+        }
+        Err(obstacle) => Err(obstacle),
+    };
     PlannedMove { volumes, to }
 }
 
-/// Returns a node that can run the tasks of `volumes`, and the state after the move.
+/// Returns a node that can run the tasks of `volumes`, and the state after the move. If no node can, returns
+/// the obstacle of the first node that was tried.
 fn choose_node(
     state: &State,
     from: NodeId,
@@ -199,12 +222,18 @@ fn choose_node(
     let mut first_reason = None;
     let mut simulated = 0;
     for node in nodes {
-        let moved = simulate_moves(state, volumes, node).map_err(|rejection| Obstacle(rejection.to_string()));
-        simulated += usize::from(moved.is_ok());
-        match moved.and_then(|after| start_users(after, set, node)) {
-            Ok(after) => return Ok((node, after)),
-            Err(reason) => drop(first_reason.get_or_insert(reason)),
-        }
+        let obstacle = match simulate_moves(state, volumes, node) {
+            Err(rejection) => Obstacle(rejection.to_string()),
+            Ok(moved) => {
+                // Only the simulation of the services is expensive, so only it counts towards the limit.
+                simulated += 1;
+                match start_users(moved, set, node) {
+                    Ok(after) => return Ok((node, after)),
+                    Err(obstacle) => obstacle,
+                }
+            }
+        };
+        first_reason.get_or_insert(obstacle);
         if simulated == MAX_SIMULATED_NODES {
             break;
         }
@@ -212,6 +241,7 @@ fn choose_node(
     Err(first_reason.unwrap_or_else(|| Obstacle("no other node accepts tasks".to_owned())))
 }
 
+/// Returns the state after `volumes` have moved to the node `to`.
 fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State, Rejection> {
     let mut after = state.clone();
     let now = state.now();
@@ -225,7 +255,8 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
             )?;
         }
     }
-    // For a volume with a standby, the move has begun a handover, which this completes.
+    // A volume that is replicated to a standby node moves by a handover, which `MoveVolume` has only begun.
+    // This completes it, and starts no other failover.
     super::standbys::promote_standbys(&mut after, |_| false)?;
     Ok(after)
 }
@@ -234,6 +265,7 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
 fn start_users(mut after: State, set: &VolumeSet, node: NodeId) -> Result<State, Obstacle> {
     let services = SimulatedServices { reconciled: &set.services, awaited: &set.services };
     run_until_stable(&mut after, services).map_err(|rejection| Obstacle(rejection.to_string()))?;
+    // Services that are scaled to zero must be able to start too. They are woken only in a copy.
     let awake = wake_all(&after).map_err(|rejection| Obstacle(rejection.to_string()))?;
     let is_left_out = |task: &Task| {
         task.is_wanted()

@@ -6,11 +6,11 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Settings whose entries users name. They are listed as `KEY=VALUE`, also with a value that looks like a
-/// default.
+/// Settings that are maps with keys of the user's choice. Their entries are listed as `KEY=VALUE`, even if
+/// the value is empty, 0 or false.
 const MAPS: [&str; 5] = ["environment", "labels", "deploy.labels", "sysctls", "logging.options"];
 
-/// Returns the values of all settings that differ from their defaults.
+/// Returns the values of all settings that differ from their defaults, by the name of the setting.
 #[must_use]
 pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     // Without a stack, volumes, networks and secrets keep their full names, which other commands need.
@@ -18,32 +18,39 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     let defaults = collect_settings("", &ServiceSpec::default());
     let container = &spec.template.container;
     for (name, words) in [("command", &container.command), ("entrypoint", &container.entrypoint)] {
-        settings.extend(words.as_ref().map(|words| (name.to_owned(), Setting::Text(join_words(words)))));
+        if let Some(words) = words {
+            settings.insert(name.to_owned(), Setting::Text(join_words(words)));
+        }
     }
     let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    // Skip defaults and empty values, and collect the entries of each map under the map's name.
     for (name, setting) in settings {
         let default = defaults.get(&name);
-        let entry = MAPS.into_iter().find_map(|map| Some((map, name.strip_prefix(map)?.strip_prefix('.')?)));
-        let (name, values) = match (setting, entry) {
-            (setting, _) if default == Some(&setting) => continue,
-            (Setting::Text(value), Some((map, key))) => (map, vec![format!("{key}={value}")]),
-            (Setting::Text(value), None)
-                if default.is_none() && matches!(&*value, "" | "0" | "0s" | "false") =>
-            {
-                continue;
-            }
-            (Setting::Text(value), None) => (&*name, vec![value]),
-            (Setting::List(values), _) if values.is_empty() => continue,
-            (Setting::List(values), _) => (&*name, values),
-            (Setting::File { location, .. }, _) => (&*name, vec![location]),
+        if default == Some(&setting) {
+            continue;
+        }
+        let (listed_name, values) = match setting {
+            Setting::Text(value) => match split_map_entry(&name) {
+                Some((map, key)) => (map, vec![format!("{key}={value}")]),
+                // The default spec lacks this setting, so a zero value is taken to be its default.
+                None if default.is_none() && matches!(&*value, "" | "0" | "0s" | "false") => continue,
+                None => (&*name, vec![value]),
+            },
+            Setting::List(values) if values.is_empty() => continue,
+            Setting::List(values) => (&*name, values),
+            Setting::File { location, .. } => (&*name, vec![location]),
         };
-        listed.entry(name.to_owned()).or_default().extend(values);
+        listed.entry(listed_name.to_owned()).or_default().extend(values);
     }
     listed
 }
 
-/// Joins the words of a command as a shell would need them.
+/// Splits the name of an entry of one of the `MAPS` into the map and the key: `environment.PORT` becomes
+/// `environment` and `PORT`.
+fn split_map_entry(name: &str) -> Option<(&str, &str)> {
+    MAPS.into_iter().find_map(|map| Some((map, name.strip_prefix(map)?.strip_prefix('.')?)))
+}
+
+/// Joins the words of a command, quoted as a shell would need them. An empty command is written as `[]`.
 fn join_words(words: &[String]) -> String {
     let is_plain = |word: &str| {
         !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:=,@%+".contains(c))

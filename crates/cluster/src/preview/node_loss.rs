@@ -23,7 +23,8 @@ pub struct NodeLoss {
     pub tasks: Vec<LostTask>,
     /// Tasks of other nodes that stop for more important ones.
     pub preempted: Vec<PreemptedTask>,
-    /// Sleeping services that could no longer wake, or whose data would be used from another node.
+    /// Services that are scaled to zero (asleep), and that could no longer start, or whose data would be used
+    /// from another node.
     pub sleepers: Vec<Sleeper>,
 }
 
@@ -52,6 +53,7 @@ pub fn plan_node_loss(state: &State, nodes: &BTreeSet<NodeId>) -> Result<NodeLos
     let mut after = state.clone();
     let states = nodes.iter().map(|node| (*node, NodeState::Down, String::new())).collect();
     execute(&mut after, state.now(), Command::SetNodeStates { nodes: states })?;
+    // Volumes of these nodes that are replicated to a standby node fail over to that node.
     super::standbys::promote_standbys(&mut after, |node| nodes.contains(&node))?;
     run_until_stable(&mut after, SimulatedServices { reconciled: &services, awaited: &services })?;
     let tasks = tasks.into_iter().filter_map(|task| {

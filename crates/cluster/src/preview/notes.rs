@@ -1,5 +1,6 @@
-//! Notes for users about a service in a preview: which tasks stay, which stop first, and why tasks share a
-//! node.
+//! Writes the notes about a service in the plan of `wharf apply`, for example which tasks stay, which stop
+//! first, and why tasks share a node. `before` is the real state, and `after` the simulated state after the
+//! change.
 
 use crate::{
     canary,
@@ -35,39 +36,57 @@ pub(super) fn write_notes(
     }
     let mut notes = Vec::from_iter(explain_canary(before, service));
     notes.extend(explain_jobs(before, after, service));
-    let has_node = |task: &&Arc<Task>| task.is_wanted() && task.node.is_some();
-    // A task of an older template keeps running if its successor has no node, or if the templates differ only
-    // in the placement rules and the node meets the new ones.
-    let remaining_tasks = before.tasks_of(service.id).filter(has_node).filter(|task| {
-        task.template_version != service.template_version
-            && after.task(task.id).is_some_and(|task| has_node(&task))
-    });
-    let remaining = remaining_tasks.count();
-    if remaining > 0 && service.unplaced.contains_key(&service.template_version) {
-        notes.push(format!("{} until there is a node for the new ones", describe_continuing(remaining)));
-    } else if remaining > 0 {
-        notes.push(format!("{}: only the placement rules have changed", describe_continuing(remaining)));
-    }
-    if has_placements && before.tasks_of(service.id).next().is_some() {
+    notes.extend(explain_remaining_tasks(before, after, service));
+    let has_earlier_tasks = || before.tasks_of(service.id).next().is_some();
+    if has_placements && has_earlier_tasks() {
         notes.extend(explain_data_stop(service).or_else(|| explain_resource_stop(before, after, service)));
     }
     if has_placements {
         notes.extend(explain_directories(before, after, service));
     }
-    let is_newly_scaled = before
-        .service(service.id)
-        .is_none_or(|previous_service| previous_service.spec.scale != service.spec.scale);
-    let can_multiply = service.spec.active_scale().is_some_and(|policy| policy.max > 1);
-    if is_newly_scaled && can_multiply && service.writes_data(service.template_version) {
-        notes.push("it writes data, and its load starts further tasks and stops any of them: for a database, set max to 1".to_owned());
-    }
+    notes.extend(explain_scaled_writer(before, service));
     if has_placements && matches!(service.spec.mode, Mode::Replicated { .. }) {
         notes.extend(explain_shared_nodes(after, service));
     }
     notes
 }
 
-/// Returns a note if a job is restored without a run, or if a service gets another image than its migration.
+/// Returns a note if tasks of an older template keep running. They do so if their successors have no node, or
+/// if the templates differ only in the placement rules and their nodes meet the new ones.
+fn explain_remaining_tasks(before: &State, after: &State, service: &Service) -> Option<String> {
+    let is_placed = |task: &Task| task.is_wanted() && task.node.is_some();
+    let remaining_tasks = before.tasks_of(service.id).filter(|task| {
+        is_placed(task)
+            && task.template_version != service.template_version
+            && after.task(task.id).is_some_and(|task| is_placed(task))
+    });
+    let remaining = remaining_tasks.count();
+    if remaining == 0 {
+        None
+    } else if service.unplaced.contains_key(&service.template_version) {
+        Some(format!("{} until there is a node for the new ones", describe_continuing(remaining)))
+    } else {
+        Some(format!("{}: only the placement rules have changed", describe_continuing(remaining)))
+    }
+}
+
+/// Returns a warning if new autoscaling settings allow several tasks of a service that writes data.
+fn explain_scaled_writer(before: &State, service: &Service) -> Option<String> {
+    let is_newly_scaled = before
+        .service(service.id)
+        .is_none_or(|previous_service| previous_service.spec.scale != service.spec.scale);
+    let can_multiply = service.spec.active_scale().is_some_and(|policy| policy.max > 1);
+    if !(is_newly_scaled && can_multiply && service.writes_data(service.template_version)) {
+        return None;
+    }
+    Some("it writes data, and its load starts further tasks and stops any of them: for a database, set max to 1".to_owned())
+}
+
+/// Returns a note in one of two cases:
+///
+/// * The service is a job that does not run, because the change takes an unfinished update back.
+/// * The service gets a new image, but a job that precedes it with the same program, such as its migration,
+///   keeps the old image.
 fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<String> {
     let previous_service = before.service(service.id)?;
     if service.skips_run() && !previous_service.skips_run() {
@@ -84,7 +103,8 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
     ))
 }
 
-/// Returns a note that a job does not wake some services of its stack.
+/// Returns a note that names the services of the job's stack that sleep (scale to zero) while idle, and that
+/// a run of the job does not wake.
 fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
     let woken = list_needed_sleepers(after, job);
     let others = after.services_of(&job.name.stack).filter(|other| other.spec.can_sleep());
@@ -96,15 +116,19 @@ fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
         .then(|| format!("its runs do not wake {}; name what they need in depends_on", names.join(", ")))
 }
 
-/// Returns a note on how the update of a service with canaries begins.
+/// Returns a note on how the update of a service with canaries begins. Canaries are the first tasks of an
+/// update, and get a share of the requests.
 fn explain_canary(before: &State, service: &Service) -> Option<String> {
     let settings = service.spec.canary?;
     let previous_service = before.service(service.id)?;
-    if previous_service.template_version == service.template_version {
-        if !previous_service.runs_canary() {
-            return None;
-        }
-    } else if list_versions_to_compare(before, service, previous_service.rollout.as_ref()).is_empty() {
+    let has_new_template = previous_service.template_version != service.template_version;
+    // Without a new template, the note is only about canaries that run already.
+    if !has_new_template && !previous_service.runs_canary() {
+        return None;
+    }
+    if has_new_template
+        && list_versions_to_compare(before, service, previous_service.rollout.as_ref()).is_empty()
+    {
         return Some("there is no canary, because no task runs or the version has run before".to_owned());
     }
     let tasks = match canary::count_tasks(service) {
@@ -123,6 +147,7 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
     let wanted = after.tasks_of(service.id).filter(|task| task.is_wanted());
     let slots: BTreeSet<Slot> = wanted.map(|task| task.slot).collect();
     let sources: Vec<&str> = service.spec.template.container.data_directories().collect();
+    // One directory that is tied to a node serves as the example for all.
     let directory = slots
         .iter()
         .filter_map(|slot| if let Slot::Replica(number) = slot { Some(*number) } else { None })
@@ -168,7 +193,7 @@ fn explain_resource_stop(before: &State, after: &State, service: &Service) -> Op
         return None;
     }
     // Returns why a task cannot run beside the previous task of its slot, if that is on the same node.
-    let reason = |task: &Arc<Task>| {
+    let find_conflict = |task: &Arc<Task>| {
         let mut previous_tasks = before.slot_tasks(service.id, task.slot);
         let previous = previous_tasks
             .find(|previous| previous.id != task.id && previous.is_wanted() && previous.node == task.node)?;
@@ -181,12 +206,13 @@ fn explain_resource_stop(before: &State, after: &State, service: &Service) -> Op
         }
     };
     let mut tasks = after.tasks_of(service.id).filter(|task| task.is_wanted() && task.node.is_some());
-    let reason = tasks.find_map(reason)?;
+    let reason = tasks.find_map(find_conflict)?;
     Some(format!(
         "a task stops before its successor starts on the same node, although the order is start-first: {reason}"
     ))
 }
 
+/// Names the mounts to which a container writes data: `db, /srv/a, ./data and 2 more`.
 fn describe_data(container: &ContainerSpec) -> String {
     let names: Vec<&str> = container
         .mounts

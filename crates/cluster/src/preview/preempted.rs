@@ -16,7 +16,7 @@ pub struct PreemptedTask {
     pub node: String,
     /// Service that preempts it.
     pub by: ServiceName,
-    /// Name of its successor's node; `None` if there is no room for it.
+    /// Name of its successor's node; `None` if the successor fits on no node.
     pub new_node: Option<String>,
 }
 

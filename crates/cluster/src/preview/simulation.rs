@@ -5,7 +5,7 @@ use crate::{
     command::{Command, Envelope, TaskReport},
     ids::{ServiceId, Timestamp},
     model::{DesiredState, Mode, NodeState, StackSpec, Task, TaskState},
-    orchestrator::{Limits, Scope, reconcile},
+    orchestrator::{Limits, Reconciliation, Scope, reconcile},
     scheduler::schedule,
     sleep::{create_wake, find_needed},
     state::{Rejection, State, dependency},
@@ -36,7 +36,8 @@ pub(super) fn simulate(state: &State, spec: &StackSpec) -> Result<State, Rejecti
         declared.iter().copied().chain(removing.map(|service| service.id)).collect();
     loop {
         run_until_stable(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared })?;
-        // The preview shows the result of canaries that pass, unless they find no node.
+        // An update with canaries waits for a verdict on these first tasks. The simulation assumes that they
+        // pass, unless they find no node, and then goes on.
         let passed = copy.services_of(&spec.name).filter(|service| {
             service.runs_canary()
                 && !service.is_paused()
@@ -48,7 +49,9 @@ pub(super) fn simulate(state: &State, spec: &StackSpec) -> Result<State, Rejecti
             return Ok(copy);
         }
         let now = copy.now();
-        promotions.into_iter().try_for_each(|command| execute(&mut copy, now, command))?;
+        for command in promotions {
+            execute(&mut copy, now, command)?;
+        }
     }
 }
 
@@ -69,54 +72,83 @@ pub(super) struct SimulatedServices<'a> {
 pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>) -> Result<(), Rejection> {
     let mut now = copy.now();
     let mut reconciled = services.reconciled.clone();
-    // A preview shows the final result, so nothing has to be spread over time.
-    let limits = Limits { max_moves: usize::MAX, max_creations: usize::MAX, ..Limits::default() };
     for _ in 0..MAX_ROUNDS * services.awaited.len().clamp(1, MAX_COUNTED_SERVICES) {
-        let mut changes = reconcile(copy, &Scope::Services(reconciled.clone()), now, &limits);
-        // Executions by a schedule or from a queue are no effect of the change.
-        changes.commands.retain(|command| {
-            !matches!(command, Command::StartExecution { .. } | Command::StartWaitingRuns { .. })
-        });
-        let has_schedule = |id| copy.service(id).is_some_and(|service| service.spec.has_runs());
-        changes.later_reconciliations.retain(|(id, _)| !has_schedule(*id));
+        let changes = reconcile_without_job_runs(copy, &reconciled, now);
         let next_time = changes.later_reconciliations.iter().map(|(_, at)| *at).filter(|at| *at > now).min();
-        let mut is_idle = changes.commands.is_empty();
+        let has_reconciled = !changes.commands.is_empty();
         for command in changes.commands {
             execute(copy, now, command)?;
         }
-        let decisions = schedule(copy);
-        for command in decisions.commands() {
-            is_idle = false;
-            execute(copy, now, command)?;
+        let has_scheduled = run_scheduler(copy, now, &mut reconciled)?;
+        let has_reported = run_agents(copy, now, &reconciled)?;
+        if has_reconciled || has_scheduled || has_reported || wake_needed(copy, now, &mut reconciled)? {
+            continue;
         }
-        // Tasks of any service may have to make room, and then need successors.
-        let others = decisions.preemptions.keys().flat_map(|node| copy.list_live_tasks(*node));
-        for stopping in others.filter(|task| task.desired > DesiredState::Running) {
-            if reconciled.insert(stopping.service) {
-                is_idle = false;
-            }
-        }
-        let reports = simulate_reports(copy, &reconciled, now);
-        if !reports.is_empty() {
-            is_idle = false;
-            execute(copy, now, Command::ReportTasks { reports })?;
-        }
-        if is_idle && !wake_needed(copy, now, &mut reconciled)? {
-            let is_updating = services.awaited.iter().any(|id| {
-                let rollout = copy.service(*id).and_then(|service| service.rollout.as_ref());
-                rollout.is_some_and(|rollout| rollout.state.is_active())
-            });
-            match next_time {
-                Some(time) if is_updating => now = time,
-                _ => break,
-            }
+        // Nothing happens at this time. An update may still wait for a delay, so the clock jumps to its end.
+        let is_updating = services.awaited.iter().any(|id| {
+            let rollout = copy.service(*id).and_then(|service| service.rollout.as_ref());
+            rollout.is_some_and(|rollout| rollout.state.is_active())
+        });
+        match next_time {
+            Some(time) if is_updating => now = time,
+            _ => break,
         }
     }
     Ok(())
 }
 
-/// Wakes the sleeping services that others need, and adds them to `reconciled`. Returns false if there are
-/// none.
+/// Returns the orchestrators' changes for `services`. Runs of jobs that start by a schedule or from a queue
+/// are left out, because they are no effect of the simulated change.
+fn reconcile_without_job_runs(
+    state: &State,
+    services: &BTreeSet<ServiceId>,
+    now: Timestamp,
+) -> Reconciliation {
+    // A preview shows the final result, so nothing has to be spread over time.
+    let limits = Limits { max_moves: usize::MAX, max_creations: usize::MAX, ..Limits::default() };
+    let mut changes = reconcile(state, &Scope::Services(services.clone()), now, &limits);
+    changes.commands.retain(|command| {
+        !matches!(command, Command::StartExecution { .. } | Command::StartWaitingRuns { .. })
+    });
+    let has_runs = |id| state.service(id).is_some_and(|service| service.spec.has_runs());
+    changes.later_reconciliations.retain(|(id, _)| !has_runs(*id));
+    changes
+}
+
+/// Executes the scheduler's decisions, and returns whether anything has changed. Preempted tasks may belong
+/// to any service and need successors, so their services are added to `reconciled`.
+fn run_scheduler(
+    copy: &mut State,
+    now: Timestamp,
+    reconciled: &mut BTreeSet<ServiceId>,
+) -> Result<bool, Rejection> {
+    let mut has_changed = false;
+    let decisions = schedule(copy);
+    for command in decisions.commands() {
+        has_changed = true;
+        execute(copy, now, command)?;
+    }
+    let tasks = decisions.preemptions.keys().flat_map(|node| copy.list_live_tasks(*node));
+    for stopping in tasks.filter(|task| task.desired > DesiredState::Running) {
+        if reconciled.insert(stopping.service) {
+            has_changed = true;
+        }
+    }
+    Ok(has_changed)
+}
+
+/// Lets the agents report the next state of the tasks of `services`. Returns whether there was a report.
+fn run_agents(copy: &mut State, now: Timestamp, services: &BTreeSet<ServiceId>) -> Result<bool, Rejection> {
+    let reports = simulate_reports(copy, services, now);
+    if reports.is_empty() {
+        return Ok(false);
+    }
+    execute(copy, now, Command::ReportTasks { reports })?;
+    Ok(true)
+}
+
+/// Wakes the services that are scaled to zero (asleep) and that other services need, and adds them to
+/// `reconciled`. Returns false if there are none.
 fn wake_needed(
     copy: &mut State,
     now: Timestamp,
@@ -132,6 +164,7 @@ fn wake_needed(
     Ok(has_woken)
 }
 
+/// Applies a command to `state` at the time `at`, and drops its reply.
 pub(super) fn execute(state: &mut State, at: Timestamp, command: Command) -> Result<(), Rejection> {
     state.execute(&Envelope { at, request: None, command, audit: None }).0.map(|_| ())
 }
@@ -165,12 +198,14 @@ fn simulate_reports(state: &State, services: &BTreeSet<ServiceId>, at: Timestamp
         .collect()
 }
 
+/// Returns the state that a simulated agent reports next for a task, or `None` if the task has reached its
+/// desired state.
 fn next_state(state: &State, task: &Task) -> Option<TaskState> {
     // A task completes if another service waits for that. Otherwise that service would never start.
     let must_complete = || {
         state.service(task.service).is_some_and(|service| dependency::is_completion_awaited(state, service))
     };
-    let state = match task.desired {
+    let next = match task.desired {
         DesiredState::Running if task.status.state == TaskState::Running && must_complete() => {
             TaskState::Complete
         }
@@ -178,5 +213,5 @@ fn next_state(state: &State, task: &Task) -> Option<TaskState> {
         DesiredState::Running => TaskState::Running,
         DesiredState::Shutdown | DesiredState::Remove => TaskState::Shutdown,
     };
-    task.status.state.may_become(state).then_some(state)
+    task.status.state.may_become(next).then_some(next)
 }

@@ -26,7 +26,8 @@ pub struct Sleeper {
     pub fate: Fate,
 }
 
-/// Returns the state after the start of all sleeping services. Each needs room for one task.
+/// Returns a copy of the state in which all sleeping services have been woken. Each needs capacity for one
+/// task.
 pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
     let mut awake = state.clone();
     let mut services = BTreeSet::new();
@@ -42,8 +43,11 @@ pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
     Ok(awake)
 }
 
-/// Returns the services that sleep in `before`, and that could no longer wake in `after`, or whose data would
-/// leave `nodes`. Other sleeping services have no node to lose.
+/// Returns the services that sleep in `before`, and that the drain or loss of `nodes` affects:
+///
+/// * `Stranded`: the service could wake before, and finds no node in `after`.
+/// * `Restarts`: the service writes data and would have woken on one of `nodes`, so its data is now used from
+///   another node.
 pub(super) fn list_sleepers(
     before: &State,
     after: &State,

@@ -1,5 +1,9 @@
 //! The part of previews that concerns volumes with a standby, that is, a replica on a second node (see
 //! [`crate::standby`]): simulates failovers, and writes the notes about them.
+//!
+//! The *writer* is the node whose tasks use a volume. Volumes that fail over together form a *unit*. Its
+//! *order* names the writer, the standby and the phase, which is `Steady` unless the writer is being changed.
+//! A unit has a `delay` while its copy is too old.
 
 use super::simulation::execute;
 use crate::{
@@ -10,8 +14,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Promotes the standbys that would take over from the nodes that are `leaving`, and those that are taking
-/// over.
+/// Makes the standby the writer of each unit whose writer is `leaving`, or whose change of the writer has
+/// begun. Units that could not fail over, or whose copy is too old, stay as they are.
 pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> bool) -> Result<(), Rejection> {
     let units = copy.list_standby_units().into_iter().filter(|unit| {
         let is_due = unit.record.order.phase != StandbyPhase::Steady || leaving(unit.record.order.writer);

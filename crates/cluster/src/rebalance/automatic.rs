@@ -21,8 +21,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of these intervals for which a node has to be short of memory.
 const SHORTAGE_INTERVALS: u32 = 2;
-/// Time for which a node gets no tasks after it was short of memory. They may only have been small because
-/// they were new.
+/// Time for which a node gets no moved tasks after it was short of memory. Its tasks may use little memory
+/// only because they are new, and grow again.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(3600);
 /// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its
 /// start.
@@ -37,11 +37,14 @@ pub struct Rebalancer {
     next_decision: Timestamp,
 }
 
+/// What the leader has seen of one node.
 #[derive(Clone, Copy, Debug)]
 struct Observation {
+    /// Time since which the node has been schedulable without interruption.
     stable_since: Timestamp,
     /// Beginning of the current shortage of memory, but not before the last move.
     short_since: Option<Timestamp>,
+    /// Last time at which the node was seen to be short of memory.
     last_shortage: Option<Timestamp>,
 }
 
@@ -49,7 +52,8 @@ impl Rebalancer {
     /// Returns whether [`Rebalancer::decide`] is to be called now.
     pub fn is_due(&mut self, state: &State, now: Timestamp) -> bool {
         if state.balance_settings().stable_time.is_none() {
-            // Nobody watches the nodes meanwhile.
+            // Automatic rebalancing is off, so nobody watches the nodes, and the observations would become
+            // stale.
             *self = Rebalancer::default();
             return false;
         }
@@ -69,14 +73,28 @@ impl Rebalancer {
             .clamp(MIN_INTERVAL, MAX_INTERVAL);
         self.next_decision = now.plus(interval);
         self.observe(state, reports, now);
-        // The measurements need a while to show the effect of a move.
+        // The next move waits until the previous one is complete, and the measurements show its effect. A
+        // shortage of memory then has to last anew.
         let is_fresh =
             |task: &Task| task.status.running.is_some_and(|running| now.duration_since(running) < interval);
         if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_moving(state, task, now))) {
-            self.nodes.values_mut().for_each(|observation| observation.short_since = None);
+            for observation in self.nodes.values_mut() {
+                observation.short_since = None;
+            }
             return None;
         }
-        let mut planner = Planner::new(state, reports, 1, false);
+        let max_moves = 1;
+        let is_live = false;
+        let mut planner = Planner::new(state, reports, max_moves, is_live);
+        self.narrow_nodes(&mut planner, stable_time, interval, now);
+        narrow_services(&mut planner, state, stable_time, now);
+        planner.plan();
+        planner.moves.pop().map(|(step, _)| Command::RebalanceTask { step })
+    }
+
+    /// Restricts the planner to nodes that have been stable. A node gets tasks only if it has not been short
+    /// of memory recently, and counts as short only if the shortage has lasted.
+    fn narrow_nodes(&self, planner: &mut Planner, stable_time: Duration, interval: Duration, now: Timestamp) {
         let has_lasted = |since: Timestamp, time: Duration| now.duration_since(since) >= time;
         let find_stable = |node: &NodeId| {
             self.nodes.get(node).filter(|observation| has_lasted(observation.stable_since, stable_time))
@@ -91,26 +109,17 @@ impl Rebalancer {
             let since = find_stable(node).and_then(|observation| observation.short_since);
             since.is_some_and(|since| has_lasted(since, SHORTAGE_INTERVALS * interval))
         });
-        for (id, movable) in &mut planner.services {
-            movable.is_spread &= !movable.is_interrupted();
-            for task in state.tasks_of(*id) {
-                // A service that is being scaled or restarted may soon be even without help.
-                movable.is_spread &= task.rebalances || has_lasted(task.created, stable_time);
-                if has_failed_early(task) && !has_lasted(task.status.since, FAILURE_COOLDOWN) {
-                    movable.avoided.extend(task.node);
-                }
-            }
-        }
-        planner.plan();
-        planner.moves.pop().map(|(step, _)| Command::RebalanceTask { step })
     }
 
+    /// Updates the observations. Nodes that are not schedulable are forgotten, so their stable time begins
+    /// anew.
     fn observe(&mut self, state: &State, reports: &BTreeMap<NodeId, NodeReport>, now: Timestamp) {
         let earlier = std::mem::take(&mut self.nodes);
         for node in state.nodes().filter(|node| node.is_schedulable()) {
             let new = Observation { stable_since: now, short_since: None, last_shortage: None };
             let mut observation = earlier.get(&node.id).copied().unwrap_or(new);
-            // The node may have been away between two decisions.
+            // The node may have been down between two decisions, which the time of its last status change
+            // shows.
             observation.stable_since = observation.stable_since.max(node.status.since);
             let is_short = reports.get(&node.id).is_some_and(NodeReport::is_short);
             observation.short_since = is_short.then(|| observation.short_since.unwrap_or(now));
@@ -122,10 +131,35 @@ impl Rebalancer {
     }
 }
 
+/// Restricts the moves of each service. Only a shortage of memory moves its tasks (`is_spread` is cleared)
+/// if:
+///
+/// * a move would interrupt the service, or
+/// * it has a new task that no rebalancing has created. A service that is being scaled or restarted may soon
+///   be even without help.
+///
+/// A service also avoids the nodes on which one of its tasks has recently failed early.
+fn narrow_services(planner: &mut Planner, state: &State, stable_time: Duration, now: Timestamp) {
+    for (id, movable) in &mut planner.services {
+        if movable.is_interrupted() {
+            movable.is_spread = false;
+        }
+        for task in state.tasks_of(*id) {
+            if !task.rebalances && now.duration_since(task.created) < stable_time {
+                movable.is_spread = false;
+            }
+            if has_failed_early(task) && now.duration_since(task.status.since) < FAILURE_COOLDOWN {
+                movable.avoided.extend(task.node);
+            }
+        }
+    }
+}
+
 /// Returns whether the end of a task suggests that its service does not work on its node.
 fn has_failed_early(task: &Task) -> bool {
     let status = &task.status;
     let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !status.node_trouble;
+    // The task was the successor in a move, and was stopped because it did not take over the slot.
     let was_given_up = task.rebalances && task.stop_reason == Some(StopReason::Surplus);
     ((has_failed && !task.lost) || was_given_up)
         && status.running.is_none_or(|running| status.since.duration_since(running) < EARLY_FAILURE)

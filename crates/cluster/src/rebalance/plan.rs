@@ -86,14 +86,17 @@ pub fn plan_rebalance(
     if selection.is_live {
         planner.services.retain(|id, movable| {
             let obstacle = find_live_obstacle(&movable.service);
-            planner.obstacles.extend(obstacle.map(|reason| (*id, reason)));
+            if let Some(reason) = obstacle {
+                planner.obstacles.insert(*id, reason);
+            }
             obstacle.is_none()
         });
     }
     planner.plan();
-    let moved = planner.moves.iter().filter_map(|(step, _)| state.task(step.task));
-    let moved: BTreeSet<ServiceId> = moved.map(|task| task.service).collect();
-    let services = moved.into_iter().map(|service| {
+    let moved_tasks = planner.moves.iter().filter_map(|(step, _)| state.task(step.task));
+    let moved_services: BTreeSet<ServiceId> = moved_tasks.map(|task| task.service).collect();
+    let services = moved_services.into_iter().map(|service| {
+        // The planner's copy of the state has the tasks on their new nodes.
         let counts = [state, &planner.state].map(|state| count_tasks(state, service));
         ServiceGain {
             service,
@@ -113,12 +116,14 @@ pub fn plan_rebalance(
     }
 }
 
+/// Returns why a rebalancing cannot move the tasks of a service with their memory.
 fn find_live_obstacle(service: &Service) -> Option<&'static str> {
     let container = &service.spec.template.container;
     let has_data = container.writes_data() || container.volume_names().next().is_some();
     container.find_checkpoint_obstacle().or(has_data.then_some("its mounts cannot move with its memory"))
 }
 
+/// Returns the number of a service's tasks on each node that has some.
 fn count_tasks(state: &State, service: ServiceId) -> BTreeMap<NodeId, usize> {
     let mut counts = BTreeMap::new();
     for node in state.tasks_of(service).filter(|task| task.is_wanted()).filter_map(|task| task.node) {
@@ -150,20 +155,28 @@ fn describe_nodes(
 /// Returns why services stay although a user would expect a move: they run on a node that is short of memory,
 /// or are spread unevenly.
 fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
-    let is_of_interest = |service: ServiceId| {
+    let is_move_expected = |service: ServiceId| {
         let counts = count_tasks(&planner.state, service);
         let most = counts.values().copied().max().unwrap_or(0);
         let is_on_short_node =
             counts.keys().any(|node| planner.reports.get(node).is_some_and(NodeReport::is_short));
+        // A move helps only if its new node has at least two tasks fewer than the fullest node.
         let has_emptier_node =
             || planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most);
         is_on_short_node || (most > 1 && has_emptier_node())
     };
-    let others =
-        planner.services.iter().filter(|(id, _)| !planner.is_full() && !planner.obstacles.contains_key(id));
-    let others = others.map(|(id, movable)| {
-        (*id, if movable.is_spread { "no better node can take its tasks" } else { "its strategy is binpack" })
-    });
-    let all = planner.obstacles.iter().map(|(id, reason)| (*id, *reason)).chain(others);
-    all.filter(|(id, _)| is_of_interest(*id)).take(MAX_EXPLAINED_SERVICES).collect()
+    let mut reasons: Vec<(ServiceId, &'static str)> =
+        planner.obstacles.iter().map(|(id, reason)| (*id, *reason)).collect();
+    // If the plan is full, the other services may stay only for that reason.
+    if !planner.is_full() {
+        for (id, movable) in planner.services.iter().filter(|(id, _)| !planner.obstacles.contains_key(id)) {
+            let reason = if movable.is_spread {
+                "no better node can take its tasks"
+            } else {
+                "its strategy is binpack"
+            };
+            reasons.push((*id, reason));
+        }
+    }
+    reasons.into_iter().filter(|(id, _)| is_move_expected(*id)).take(MAX_EXPLAINED_SERVICES).collect()
 }

@@ -3,7 +3,13 @@
 //!
 //! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by themselves
 //! and have no successor yet. `context.current` contains the tasks that match the current template and need
-//! no replacement.
+//! no replacement. They are called *new*, and the others *old*.
+//!
+//! The *batch* consists of the slots that are being updated at the same time. A slot leaves it when its new
+//! task has run for the `batch_time` of the update settings, or has ended by itself.
+//!
+//! A task is *interrupted* if its process may start at most once, and it was lost or stopped before that
+//! process had ended. It gets no successor with the same settings.
 
 use super::ReconciledSlot;
 use crate::{
@@ -11,7 +17,7 @@ use crate::{
     level::Level,
     model::{DesiredState, NodeState, RestartCondition, Task, TaskState},
     orchestrator::{
-        context::Context,
+        context::{Context, SlotTasks},
         node_trouble::has_caused_end,
         restart::{SlotResult, ended_by_itself, next_start_time},
     },
@@ -54,71 +60,79 @@ pub(super) enum SlotProgress {
 
 /// Returns the progress of one slot, which follows from its tasks alone.
 pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledSlot<'_>) -> SlotProgress {
-    let target = context.service.template_version;
     let slot = &reconciled.slot;
-    let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
-    let in_progress = || find_unfinished_batch(context, &new_tasks);
     if reconciled.result == SlotResult::Replacing {
-        return in_progress().unwrap_or(SlotProgress::Retrying);
+        return find_unfinished_batch(context, reconciled).unwrap_or(SlotProgress::Retrying);
     }
-    let has_old = slot.wanted().any(|task| !context.current.contains(task));
-    if let Some(new) = slot.wanted().find(|task| context.current.contains(task)) {
-        if !has_old && is_awaiting_node(context, new) {
-            return SlotProgress::AwaitingNode;
-        }
-        // A new task that runs replaces an old one that is left.
-        let has_taken_over = !has_old || new.status.state == TaskState::Running;
-        return in_progress().unwrap_or(if has_taken_over {
-            SlotProgress::Updated
-        } else {
-            SlotProgress::Retrying
-        });
-    }
-    // An interrupted task was the last attempt of its slot, and was lost or stopped before its program had
-    // ended.
-    let is_interrupted = |is_meant: &dyn Fn(&Task) -> bool| {
-        slot.tasks.iter().any(|task| context.state.is_interrupted(task) && is_meant(task))
-    };
-    if has_old {
-        let last_failed = slot.unreplaced().filter(|task| is_rollout_task(context, task)).last();
-        return match last_failed {
-            None if is_interrupted(&|task| is_rollout_task(context, task)) => SlotProgress::Exhausted,
-            // No new task has ended here.
-            None => {
-                let is_running = slot.wanted().any(|task| task.status.state == TaskState::Running);
-                SlotProgress::Outdated { is_running }
-            }
-            Some(failed) => match next_start_time(context, slot, failed) {
-                Some(at) => SlotProgress::CanRetry { at },
-                None => SlotProgress::Exhausted,
-            },
-        };
-    }
-    // The slot has no task and gets no other. The template of the ended task shows whether the slot has been
-    // updated.
-    match slot.unreplaced().next() {
-        Some(ended) if is_rollout_task(context, ended) => SlotProgress::Updated,
-        // The two templates differ at most in their placement rules, which do not matter for a task that has
-        // ended.
-        Some(ended)
-            if ended.template_version != target
-                && context.current.is_equivalent_version(ended.template_version) =>
-        {
-            SlotProgress::Updated
-        }
-        // The task has another template, or ended in an earlier use of the same template.
-        Some(_) => SlotProgress::Outdated { is_running: false },
-        None if is_interrupted(&|task| !context.current.is_equivalent_version(task.template_version)) => {
-            SlotProgress::Outdated { is_running: false }
-        }
-        None => SlotProgress::Updated,
+    let has_old_task = slot.wanted().any(|task| !context.current.contains(task));
+    match slot.wanted().find(|task| context.current.contains(task)) {
+        Some(new) => find_progress_with_new_task(context, reconciled, new, has_old_task),
+        None if has_old_task => find_progress_with_only_old_task(context, slot),
+        None => find_progress_without_task(context, slot),
     }
 }
 
-/// Returns `InProgress` while a slot occupies a place in the current batch. `new_tasks` are the rollout's
-/// tasks in the slot. The place is free once one of them has ended by itself, or the first has run for the
-/// `batch_time`.
-fn find_unfinished_batch(context: &Context<'_>, new_tasks: &[&Arc<Task>]) -> Option<SlotProgress> {
+/// Returns the progress of a slot that has the wanted task `new`, and perhaps also a wanted old task.
+fn find_progress_with_new_task(
+    context: &Context<'_>,
+    reconciled: &ReconciledSlot<'_>,
+    new: &Task,
+    has_old_task: bool,
+) -> SlotProgress {
+    if !has_old_task && is_awaiting_node(context, new) {
+        return SlotProgress::AwaitingNode;
+    }
+    if let Some(in_progress) = find_unfinished_batch(context, reconciled) {
+        return in_progress;
+    }
+    // The slot is not in the batch. If an old task is left and the new one does not run, the new one is
+    // another attempt after a failure.
+    if has_old_task && new.status.state != TaskState::Running {
+        SlotProgress::Retrying
+    } else {
+        SlotProgress::Updated
+    }
+}
+
+/// Returns the progress of a slot whose wanted tasks are all old. Either its update has not begun, or the new
+/// task has ended.
+fn find_progress_with_only_old_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> SlotProgress {
+    if let Some(failed) = slot.unreplaced().filter(|task| is_rollout_task(context, task)).last() {
+        // The restart policy decides whether there is another attempt.
+        return match next_start_time(context, slot, failed) {
+            Some(at) => SlotProgress::CanRetry { at },
+            None => SlotProgress::Exhausted,
+        };
+    }
+    if slot.tasks.iter().any(|task| context.state.is_interrupted(task) && is_rollout_task(context, task)) {
+        return SlotProgress::Exhausted;
+    }
+    let is_running = slot.wanted().any(|task| task.status.state == TaskState::Running);
+    SlotProgress::Outdated { is_running }
+}
+
+/// Returns the progress of a slot that has no wanted task, and gets none from the restart policy. It is
+/// outdated if its last task did not run the new settings, so that they get their own attempt.
+fn find_progress_without_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> SlotProgress {
+    let has_new_settings = |task: &Task| context.current.is_equivalent_version(task.template_version);
+    let is_outdated = match slot.unreplaced().next() {
+        // The task has the current template. Unless this rollout has created it, it ended in an earlier use
+        // of that template, before a rollback.
+        Some(ended) if ended.template_version == context.service.template_version => {
+            !is_rollout_task(context, ended)
+        }
+        // The task has another template. A difference only in the placement rules does not matter for a task
+        // that has ended.
+        Some(ended) => !has_new_settings(ended),
+        None => slot.tasks.iter().any(|task| context.state.is_interrupted(task) && !has_new_settings(task)),
+    };
+    if is_outdated { SlotProgress::Outdated { is_running: false } } else { SlotProgress::Updated }
+}
+
+/// Returns `InProgress` while a slot is in the batch, and `None` before and after that. An end of a new task
+/// that its node has caused, for example by a full disk, does not take the slot out of the batch.
+fn find_unfinished_batch(context: &Context<'_>, reconciled: &ReconciledSlot<'_>) -> Option<SlotProgress> {
+    let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
     let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
     if new_tasks.is_empty() || has_ended_task {
         return None;
@@ -128,8 +142,12 @@ fn find_unfinished_batch(context: &Context<'_>, new_tasks: &[&Arc<Task>]) -> Opt
     until.is_none_or(|until| until > context.now).then_some(SlotProgress::InProgress { until })
 }
 
-/// Returns whether a task cannot start because no node is suitable, or because a node that is down has its
-/// data, and its slot would be empty without the rollout too.
+/// Returns whether a new task waits for a reason that the rollout has not caused, so that it need not hold up
+/// other slots:
+///
+/// * No node is suitable, or a task on a node that is down may still write to its data.
+/// * And the previous task of the slot was not stopped for this task, so the slot would be empty without the
+///   rollout too.
 fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     let is_blocked_by_lost_node = || {
         let blocking = context.state.find_blocking_task(task.into());
@@ -137,7 +155,8 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     };
     let is_waiting = task.status.state == TaskState::Pending
         || (task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node());
-    // Below feature level 4, tasks do not have the time of their stop.
+    // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
+    // was stopped, which is stored only since feature level 4.
     is_waiting && context.state.level() >= Level::FOURTH && !context.state.has_yielding_predecessor(task)
 }
 
@@ -173,9 +192,10 @@ pub(super) fn has_started(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -
     slots.iter().any(|reconciled| find_rollout_tasks(context, reconciled).next().is_some())
 }
 
-/// Returns when the latest of the new tasks will have run for the `monitor` time of the update settings.
+/// Returns when the latest of the new tasks will have run for the `monitor` time of the update settings, or
+/// `None` if no new task has run.
 pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> Option<Timestamp> {
-    let running = slots
+    let latest_start = slots
         .iter()
         .flat_map(|reconciled| find_rollout_tasks(context, reconciled))
         .filter(|task| task.is_wanted())
@@ -183,14 +203,21 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .max()?;
     let monitor = context.update_config().monitor;
     let started = context.rollout_start(context.service.template_version);
+    let end = latest_start.plus(monitor);
     // If the leader has changed during the rollout, agents first need time to report the failures that it has
     // missed.
-    let takeover = context.limits.leader_since.filter(|since| !monitor.is_zero() && started < *since);
-    Some(running.plus(monitor)).max(takeover.map(|since| since.plus(RECONNECT_TIME)))
+    if let Some(leader_since) = context.limits.leader_since
+        && !monitor.is_zero()
+        && started < leader_since
+    {
+        return Some(end.max(leader_since.plus(RECONNECT_TIME)));
+    }
+    Some(end)
 }
 
-/// Returns whether a slot has not shown yet that the new version works: its task replaces a lost task and has
-/// not started, or its node is silent. A slot with a failed task has its result, which `find_failure` judges.
+/// Returns whether some slot has not shown yet that the new version works: its new task has not run, for
+/// example because it replaces a lost task, or its node is not ready. A slot in which a new task has ended by
+/// itself has its result, which `find_failure` judges.
 pub(super) fn has_unobserved_task(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
     let is_observed = |task: &Task| {
         let node = task.node.and_then(|node| context.state.node(node));
@@ -211,6 +238,7 @@ fn find_rollout_tasks<'a>(
     reconciled.slot.tasks.iter().copied().filter(|task| is_rollout_task(context, task))
 }
 
+/// Returns whether this rollout has created `task`, and need not replace it.
 fn is_rollout_task(context: &Context<'_>, task: &Task) -> bool {
     let target = context.service.template_version;
     let is_new = task.template_version == target && task.created >= context.rollout_start(target);
