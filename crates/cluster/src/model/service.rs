@@ -103,13 +103,10 @@ pub struct ServiceSpec {
     /// Services of the same stack that this service waits for, by their name within the stack.
     #[serde(skip_serializing_if = "is_default")]
     pub depends_on: BTreeMap<String, Dependency>,
-    /// Settings that a client of Docker's API wrote in another form than Wharf returns them (JSON), so that
-    /// the client reads what it wrote. Empty unless such a client manages the service. (Since feature level
-    /// 4.)
-    // Stored under this name, so that other versions can read the field.
     /// Settings (JSON) that a client of Docker's API has sent, and that Wharf would return in another form.
     /// They are kept so that the client reads back what it wrote. Empty unless such a client manages the
     /// service. (Since feature level 4.)
+    // Stored under this name, so that other versions can read the field.
     #[serde(rename = "posted", skip_serializing_if = "is_default")]
     pub docker_settings: String,
     /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since
