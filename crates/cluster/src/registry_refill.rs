@@ -17,9 +17,10 @@ use crate::{
 /// Image that nodes have to push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefilledImage {
-    /// Name in the services.
+    /// Name of the image in the specs of services.
     pub name: String,
-    /// Name in the new registry. It has a tag only if this image is to get it.
+    /// Name in the new registry: with the tag if this image wins the tag or has no digest, otherwise with the
+    /// digest.
     pub target: String,
     /// A service with this image.
     pub service: ServiceId,
@@ -27,7 +28,7 @@ pub struct RefilledImage {
     pub is_current: bool,
 }
 
-/// Claim of an image to a tag. The highest claim wins.
+/// Claim of an image to a tag. Claims are compared field by field, and the highest claim wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TagClaim<'a> {
     is_current: bool,
@@ -35,8 +36,11 @@ struct TagClaim<'a> {
     name: &'a str,
 }
 
-/// Returns the images of all versions of all services that came from `lost`, those in use first. They include
-/// the images of a registry that `lost` has replaced earlier, and of which it is therefore a mirror.
+/// Returns the images that came from the registry `lost`, for all templates of all services. The images of
+/// current templates come first.
+///
+/// If `lost` had itself replaced an earlier registry, it is recorded as a mirror of that registry. The images
+/// that name the earlier registry were then stored in `lost`, so they are included.
 #[must_use]
 pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<RefilledImage> {
     let is_lost = |host: &str| {
@@ -45,8 +49,10 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
         host == lost || (host != DOCKER_HUB && has_mirror())
     };
     let mut images = BTreeMap::<&str, RefilledImage>::new();
-    // By the name with the tag in the new registry.
+    // The best claim to each tag. The key is the name in the new registry, such as
+    // `new:5000/shop/web:latest`.
     let mut tags = BTreeMap::<String, TagClaim<'_>>::new();
+    // Containers that a user has created directly on a node are left out.
     for service in
         state.services().filter(|service| !service.spec.run.is_some_and(|run| run.created_by_node_user))
     {
@@ -54,6 +60,7 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let name = template.spec.container.image.as_str();
             let Some(host) = explicit_registry(name).filter(|host| is_lost(host)) else { continue };
             let ImageParts { repository, tag, digest } = ImageParts::split(name);
+            // `old:5000/shop/web` has the path `/shop/web`.
             let path = repository.strip_prefix(host).unwrap_or(repository);
             let is_current = *version == service.template_version;
             // Anybody can write any digest after a tag. So a pinned image only claims its tag if its author
@@ -65,12 +72,15 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let tagged = format!("{replacement}{path}:{tag}");
             let target =
                 digest.map_or_else(|| tagged.clone(), |digest| format!("{replacement}{path}@{digest}"));
-            if digest.is_none() || (may_move_tag && !name.starts_with(&format!("{repository}@"))) {
+            // A name of the form `repository@digest` has no tag to claim.
+            let has_only_digest = name.starts_with(&format!("{repository}@"));
+            if digest.is_none() || (may_move_tag && !has_only_digest) {
                 let claim = TagClaim { is_current, created: template.created, name };
                 let best = tags.entry(tagged).or_insert(claim);
                 *best = claim.max(*best);
             }
             let image = RefilledImage { name: name.to_owned(), target, service: service.id, is_current };
+            // If several templates have the image, the entry of a current template is kept.
             if images.get(name).is_none_or(|known| !known.is_current) {
                 images.insert(name, image);
             }
@@ -82,8 +92,9 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
         }
     }
     let mut images: Vec<RefilledImage> = images.into_values().collect();
-    // A name without a digest always asks for its tag, so it must not come before a pinned image that has the
-    // better claim.
+    // Current images come first, and within each group the pinned images. An image without a digest always
+    // has its tag as the target, so it must not come before a pinned image that has the better claim to that
+    // tag.
     images.sort_by_key(|image| (!image.is_current, !image.name.contains('@')));
     images
 }

@@ -41,7 +41,7 @@ use crate::{
     event::Event,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{FileKind, ProxyRecord, ServiceName, Task, TaskState},
+    model::{FileKind, ProxyRecord, ServiceName, ServiceSpec, Task, TaskState},
     state::State,
 };
 use std::{
@@ -57,7 +57,8 @@ use wharf_routes::{
 /// Time for which a task that has to stop may finish the requests of proxies, unless its labels say
 /// otherwise.
 const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
-/// The same for the only task of a service, because new requests wait for its successor meanwhile.
+/// Default drain time if the service has no other running task. It is short, because new requests wait for
+/// the successor meanwhile.
 const LAST_TASK_DRAIN: Duration = Duration::from_secs(5);
 
 /// Routes of a cluster at one moment.
@@ -65,9 +66,9 @@ const LAST_TASK_DRAIN: Duration = Duration::from_secs(5);
 pub struct Routing {
     /// Routing table for the proxies.
     pub table: Table,
-    /// Origin of each route in the table.
+    /// Origin of each route, in the order of `table.routes`.
     pub sources: Vec<RouteSource>,
-    /// Services that have a port of the proxies.
+    /// Services that publish the HTTP or HTTPS port of the proxies.
     pub port_owners: Vec<PortOwner>,
     /// Kind, name and version of the secrets and configs that the table names.
     pub files: BTreeSet<(FileKind, String, String)>,
@@ -75,7 +76,8 @@ pub struct Routing {
     networks: BTreeSet<Arc<str>>,
     /// Services whose changes make the routes outdated.
     inputs: BTreeMap<ServiceId, Input>,
-    /// Services with a rule for monitors. Only for these does the table say whether they are asleep.
+    /// Services whose labels have a rule for the requests of uptime monitors. Only for these services does
+    /// the table say whether they are asleep (scaled to zero until a request arrives).
     monitored: BTreeSet<ServiceId>,
 }
 
@@ -94,12 +96,12 @@ pub struct RouteSource {
     pub service: ServiceName,
     /// Declaration from the labels.
     pub router: Router,
-    /// Services that define its middlewares, or that these ask, each with its stack.
+    /// Services that define the route's middlewares, or that these middlewares need, each with its stack.
     pub helpers: BTreeSet<(String, ServiceName)>,
 }
 
 impl Routing {
-    /// Derives the routes of a state.
+    /// Derives the routes of a state. There are none before feature level 5, which introduced the proxies.
     #[must_use]
     pub fn derive(state: &State) -> Routing {
         if state.level() < Level::FIFTH {
@@ -117,53 +119,65 @@ impl Routing {
     #[must_use]
     pub fn is_affected_by(&self, state: &State, event: &Event) -> bool {
         let has_routes = !self.table.routes.is_empty();
-        let options = &self.table.options;
         match event {
             Event::ServiceCreated { id, spec, .. }
             | Event::ServiceUpdated { id, spec, .. }
-            | Event::ServiceRenamed { id, spec, .. } => {
-                let takes_port = |port| publishes_port(&spec.template.container, port).is_some();
-                // A service without labels can be the one that a middleware asks.
-                let is_awaited = self.table.routes.iter().any(builder::is_broken);
-                let declares_routes = || {
-                    has_route_labels([&spec.template.container.labels, &spec.labels])
-                        || entry_points::read_traefik_options(spec).is_some()
-                };
-                if self.inputs.contains_key(id) || declares_routes() {
-                    return true;
-                }
-                let takes_proxy_port =
-                    has_routes && (takes_port(options.http_port) || takes_port(options.https_port));
-                takes_proxy_port || (is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user))
-            }
+            | Event::ServiceRenamed { id, spec, .. } => self.is_affected_by_spec(*id, spec),
             Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),
-            Event::TaskReported { report } => self.depends_on(state.task(report.task)),
+            Event::TaskReported { report } => self.depends_on_task(state.task(report.task)),
             Event::TaskPlaced { id, .. }
             | Event::TaskMoved { id, .. }
             | Event::TaskDesired { id, .. }
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. }
             | Event::TaskConnected { id, .. }
-            | Event::TaskDisconnected { id, .. } => self.depends_on(state.task(*id)),
+            | Event::TaskDisconnected { id, .. } => self.depends_on_task(state.task(*id)),
+            // These events can change which nodes run a proxy.
             Event::NodeRegistered { .. }
             | Event::NodeRemoved { .. }
             | Event::NodeLabelled { .. }
             | Event::NodeDescribed { .. } => has_routes,
+            // Services in the host network are reached at the addresses of their nodes, unless these are
+            // down.
             Event::NodeStateChanged { .. } => {
                 self.table.services.values().any(|reach| matches!(reach, Reach::Nodes(_)))
             }
+            // These events can change the permits for host names.
             Event::AccessStored { .. } | Event::AccessRemoved { .. } | Event::SourceRemoved { .. } => {
                 !self.inputs.is_empty()
             }
-            // The host names that previews get without a permit depend on the author of their source.
+            // A source is a Git repository from which stacks are deployed. With more than one stack, it has
+            // previews (stacks for branches). The host names that previews get without a permit depend on the
+            // author of their source.
             Event::SourceRecorded { source } => source.stacks.len() > 1 && !self.inputs.is_empty(),
             Event::LevelRaised { .. } | Event::ProxyRecordStored { record: ProxyRecord::Settings(_) } => true,
             _ => false,
         }
     }
 
-    fn depends_on(&self, task: Option<&Arc<Task>>) -> bool {
+    /// Returns whether the routes may be different when the service `id` gets this spec.
+    fn is_affected_by_spec(&self, id: ServiceId, spec: &ServiceSpec) -> bool {
+        let container = &spec.template.container;
+        let declares_routes = || {
+            has_route_labels([&container.labels, &spec.labels])
+                || entry_points::read_traefik_options(spec).is_some()
+        };
+        if self.inputs.contains_key(&id) || declares_routes() {
+            return true;
+        }
+        let options = &self.table.options;
+        let publishes = |port| publishes_port(container, port).is_some();
+        if !self.table.routes.is_empty() && (publishes(options.http_port) || publishes(options.https_port)) {
+            return true;
+        }
+        // A route may be broken because its middleware calls a service that is missing, and this may be that
+        // service. Middlewares never call a container that was created at the Docker socket of a node.
+        let has_broken_route = self.table.routes.iter().any(builder::is_broken);
+        has_broken_route && !spec.run.is_some_and(|run| run.created_by_node_user)
+    }
+
+    fn depends_on_task(&self, task: Option<&Arc<Task>>) -> bool {
         task.is_some_and(|task| self.inputs.get(&task.service) == Some(&Input::SpecAndTasks))
     }
 
@@ -191,7 +205,8 @@ impl Routing {
             name: network.name.to_string(),
             nodes: serving.iter().copied().filter(|node| !network.nodes.contains_key(node)).collect(),
         });
-        // A network may have no free subnet.
+        // Each command is tried on the state. It is dropped if it would change nothing, or would be rejected,
+        // for example because the network has no free subnet. A network may have no free subnet.
         commands
             .filter(|command| {
                 crate::handlers::derive_events(state, command).is_ok_and(|events| !events.is_empty())
@@ -206,12 +221,12 @@ impl Routing {
 pub fn find_drain_time(state: &State, task: &Task) -> Duration {
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let service = state.service(task.service);
-    let found =
+    let declared =
         service.and_then(|service| read_declarations(&service.name.service, &service.spec, reads_traefik));
-    let Some(found) = found.filter(Declarations::gets_requests) else { return Duration::ZERO };
+    let Some(declared) = declared.filter(Declarations::gets_requests) else { return Duration::ZERO };
     let has_other_task = state
         .tasks_of(task.service)
         .any(|other| other.is_wanted() && other.status.state == TaskState::Running);
     let default = if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN };
-    found.drain.unwrap_or(default)
+    declared.drain.unwrap_or(default)
 }

@@ -1,7 +1,8 @@
 //! Finds the progress of each move in a rebalancing plan, and which moves may start next.
 //!
-//! The caller keeps the plan, and starts the moves that are `Due`. A move creates a successor on the new
-//! node, so its progress is derived from the tasks of the slot, and any leader can answer.
+//! A *move* replaces a running task by a *successor*: a new task of the same slot on another node. The caller
+//! keeps the plan, and starts the moves that are `Due`. The progress is derived from the tasks of the slot,
+//! so any leader can answer.
 
 use crate::{
     feasibility::{Locations, check_move, count_allowed_moves, is_moving},
@@ -14,75 +15,96 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Progress of one move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveProgress {
-    /// It may start now.
+    /// The move may start now.
     Due,
-    /// It waits for other moves.
+    /// The move waits for other moves.
     Waiting,
-    /// The successor exists, and has not taken over for long enough yet.
+    /// The successor exists, but has not run for long enough yet, or the previous task still runs.
     Moving,
     /// The successor has taken over.
     Done,
     /// The successor has ended too early, for this reason.
     Failed(String),
-    /// It does not start, for this reason.
+    /// The move does not start, for this reason.
     Skipped(String),
 }
 
-/// Returns the progress of each move of a plan.
+/// Move whose successor has been created.
+struct StartedMove {
+    service: ServiceId,
+    progress: MoveProgress,
+}
+
+/// Returns the progress of each move of a plan, in the order of `moves`.
+///
+/// A move that has not started is `Due`, except in these cases:
+///
+/// * `check_move` finds an obstacle: `Waiting` while other moves are unfinished, and then `Skipped`
+/// * another move of its service has failed: `Skipped`, unless the service's `failure_action` is `continue`
+/// * its service already moves as many tasks at once as it may: `Waiting`
 #[must_use]
 pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> Vec<MoveProgress> {
     let started: Vec<_> = moves.iter().map(|step| follow_successor(state, *step, now)).collect();
-    let has_failed = |(_, progress): &&(ServiceId, MoveProgress)| matches!(progress, MoveProgress::Failed(_));
-    let failed: BTreeSet<ServiceId> =
-        started.iter().flatten().filter(has_failed).map(|(id, _)| *id).collect();
+    let failed_services: BTreeSet<ServiceId> = started
+        .iter()
+        .flatten()
+        .filter(|started| matches!(started.progress, MoveProgress::Failed(_)))
+        .map(|started| started.service)
+        .collect();
     let locations = Locations::new(state);
-    let mut remaining_moves = BTreeMap::<ServiceId, usize>::new();
-    let mut all = Vec::with_capacity(moves.len());
-    let mut blocked = Vec::new();
-    for (step, started) in moves.iter().zip(started) {
-        if let Some((_, progress)) = started {
-            all.push(progress);
+    let mut allowed_by_service = BTreeMap::<ServiceId, usize>::new();
+    let mut results = Vec::with_capacity(moves.len());
+    let mut blocked_indexes = Vec::new();
+    for (index, (step, started)) in moves.iter().zip(started).enumerate() {
+        if let Some(started) = started {
+            results.push(started.progress);
             continue;
         }
         let service = match check_move(&locations, *step) {
             Ok(checked) => checked.service,
             Err(obstacle) => {
-                blocked.push(all.len());
-                all.push(MoveProgress::Skipped(obstacle.0));
+                blocked_indexes.push(index);
+                results.push(MoveProgress::Skipped(obstacle.0));
                 continue;
             }
         };
-        let free =
-            remaining_moves.entry(service.id).or_insert_with(|| count_allowed_moves(state, service, now));
+        let allowed_moves =
+            allowed_by_service.entry(service.id).or_insert_with(|| count_allowed_moves(state, service, now));
         let ignores_failures = service.active_update_config().failure_action == FailureAction::Continue;
-        all.push(if failed.contains(&service.id) && !ignores_failures {
+        results.push(if failed_services.contains(&service.id) && !ignores_failures {
             MoveProgress::Skipped("another move of its service has failed".to_owned())
-        } else if *free == 0 {
+        } else if *allowed_moves == 0 {
             MoveProgress::Waiting
         } else {
-            *free -= 1;
+            *allowed_moves -= 1;
             MoveProgress::Due
         });
     }
-    // A move may need the room that another move frees.
-    if all
+    // A blocked move may need the capacity that another move frees, so it is only skipped when all other
+    // moves have finished.
+    let has_unfinished_move = results
         .iter()
-        .any(|found| matches!(found, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving))
-    {
-        blocked.into_iter().for_each(|index| all[index] = MoveProgress::Waiting);
+        .any(|progress| matches!(progress, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving));
+    if has_unfinished_move {
+        for index in blocked_indexes {
+            results[index] = MoveProgress::Waiting;
+        }
     }
-    all
+    results
 }
 
-/// Returns the service and the progress of a move that has started.
-fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Option<(ServiceId, MoveProgress)> {
+/// Returns the service and the progress of a move, or `None` if the move has no successor in the state.
+fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Option<StartedMove> {
     let task = state.task(step.task).or_else(|| state.task(step.newest))?;
     let service = state.service(task.service)?;
+    // `step.newest` was the slot's newest task when the plan was made. The move has started if a rebalancing
+    // has created the next task of the slot on the planned node.
     let mut later = state.slot_tasks(task.service, task.slot).filter(|other| other.id > step.newest);
     let successor = later.next().filter(|next| next.rebalances && next.node == Some(step.to))?;
     let monitor = service.active_update_config().monitor;
     let has_crashed =
         matches!(successor.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
+    // As in a rollout, a task that ends after the `monitor` period does not count as a failure of the move.
     let has_worked = successor.status.running.is_some_and(|running| {
         !has_crashed || successor.status.since.duration_since(running) > monitor.to_duration()
     });
@@ -95,5 +117,5 @@ fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Optio
         let detail = if reason.is_empty() { reason } else { format!(": {reason}") };
         MoveProgress::Failed(format!("the new task does not run{detail}"))
     };
-    Some((service.id, progress))
+    Some(StartedMove { service: service.id, progress })
 }

@@ -1,6 +1,8 @@
-//! What a rebalancing needs to know from a node, and the state does not contain: the memory that is really in
-//! use, and which tasks have a volume that only their image declares (`VOLUME`), whose data a restart would
-//! lose.
+//! Facts about a node that a rebalancing needs and that are not in the replicated state:
+//!
+//! * the memory that is really in use
+//! * which tasks have a volume that only their image declares (`VOLUME`). Such a volume is deleted with its
+//!   task, so a move by restart would lose the data.
 
 use crate::{ids::TaskId, model::Task};
 use std::{collections::BTreeMap, sync::Arc};
@@ -8,28 +10,29 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Number of tasks whose memory a node reports.
 pub const MAX_MEASURED_TASKS: usize = 16;
 
-/// A node is short of memory above this share, in percent.
+/// A node is short of memory if it uses more than this percentage of its memory.
 const SHORT_PERCENT: u64 = 90;
-/// Tasks leave such a node until it is down to this share.
+/// Tasks leave a node that is short of memory until its use has fallen to this percentage.
 const RELIEVED_PERCENT: u64 = 85;
-/// No move fills a node beyond this share. The distance to the others keeps tasks from moving back and forth.
+/// No move fills a node beyond this percentage. It is below the other two limits, so that tasks do not move
+/// back and forth.
 const FULL_PERCENT: u64 = 80;
 
 /// Latest report of a node. Memory is in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeReport {
-    /// All memory.
+    /// Total memory of the node.
     pub size: u64,
-    /// Memory of all programs, without caches.
+    /// Memory that all processes use, without caches.
     pub used: u64,
-    /// The tasks that use the most.
+    /// Memory of the tasks that use the most, at most `MAX_MEASURED_TASKS` of them.
     pub tasks: BTreeMap<TaskId, u64>,
     /// Running tasks, each with true if it has a volume that is deleted with it.
     pub own_volumes: Arc<BTreeMap<TaskId, bool>>,
 }
 
 impl NodeReport {
-    /// Returns whether the node needs help.
+    /// Returns whether the node is short of memory.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.used > self.share(SHORT_PERCENT)
@@ -40,11 +43,12 @@ impl NodeReport {
         self.used.saturating_sub(self.share(RELIEVED_PERCENT))
     }
 
+    /// Returns whether a task that uses `bytes` may move to this node.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.used.saturating_add(bytes) <= self.share(FULL_PERCENT)
     }
 
-    /// Returns whether it is worth a restart to free these bytes.
+    /// Returns whether it is worth a restart to free these bytes: they are at least 1 % of the node's memory.
     pub(super) fn is_noticeable(&self, bytes: u64) -> bool {
         bytes >= self.share(1).max(1)
     }
@@ -59,14 +63,17 @@ impl NodeReport {
         }
     }
 
+    /// Returns `percent` % of the node's memory, in bytes.
     fn share(&self, percent: u64) -> u64 {
         self.size.saturating_mul(percent) / 100
     }
 }
 
+/// Reason for not moving a task that is missing in `own_volumes`.
 pub(super) const UNREPORTED: &str = "its node has not reported yet whether it has data there";
 
-/// Returns a reason unless the report of a task's node shows that the task's end deletes no volume.
+/// Returns why a task must not be moved by a restart, or `None` if its node has reported that the task's end
+/// deletes no volume.
 pub(super) fn find_volume_obstacle(report: Option<&NodeReport>, task: &Task) -> Option<&'static str> {
     match report.and_then(|report| report.own_volumes.get(&task.id)) {
         Some(false) => None,

@@ -11,8 +11,9 @@
 //! * for a running primary: record which standbys are in sync, or hand over to the replica that has the
 //!   registry's own address
 //!
-//! A *lineage* is a history in which no acknowledged write was lost. The *epoch* counts the changes of the
-//! primary.
+//! A standby is *in sync* if it has every acknowledged write. A *lineage* is a history in which no
+//! acknowledged write was lost. The *epoch* counts the changes of the primary, and the *version* counts all
+//! changes of the roles.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,11 +61,13 @@ pub enum Decision {
     Wait,
 }
 
+/// Latest report of one replica.
 #[derive(Debug)]
 struct Received {
     report: ReplicaReport,
+    /// Arrival of the report.
     at: Duration,
-    /// Start of the continuous reports.
+    /// Time since which the replica has reported without a gap of `MAX_GAP`.
     since: Duration,
 }
 
@@ -73,7 +76,8 @@ struct Received {
 pub struct ReplicaReports(BTreeMap<String, Received>);
 
 impl ReplicaReports {
-    /// Records a report, and decides about the roles of the registry `host`.
+    /// Records a report, and decides about the roles of a registry. `host` is the registry's own address, as
+    /// in image names. `roles` are its roles in the replicated state.
     pub fn decide(
         &mut self,
         host: &str,
@@ -81,36 +85,32 @@ impl ReplicaReports {
         report: &ReplicaReport,
         now: Duration,
     ) -> Decision {
-        self.0.retain(|_, received| now < received.at + SILENCE);
-        let continued = self.0.get(&report.replica.address).filter(|received| now < received.at + MAX_GAP);
-        let since = continued.map_or(now, |received| received.since);
-        // A primary that cannot store its new role never serves, so it has to count as lost.
-        let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
-        let is_stale_primary =
-            roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch);
-        if report.is_starting || !is_stale_primary {
-            self.0
-                .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
-        }
-        // Silence counts only while the sender was heard, because the leader may be new, or was stalled.
-        let is_lost = |replica: &RegistryReplica| now >= since + SILENCE && self.find(replica).is_none();
+        let sender_heard_since = self.record_report(roles, report, now);
+        // A new or stalled leader has missed reports. So a replica only counts as lost if the leader has
+        // heard the sender for all of `SILENCE`, and has not heard that replica.
+        let is_lost =
+            |replica: &RegistryReplica| now >= sender_heard_since + SILENCE && self.find(replica).is_none();
 
-        let order = |roles: &RegistryRoles| (roles.is_replicated, roles.epoch, roles.version);
-        if let Some(newer) = report.roles.as_ref().filter(|known| Some(order(known)) > roles.map(order)) {
-            // The cluster was restored from a backup.
-            let version = newer.version.max(roles.map_or(0, |roles| roles.version));
-            return change(RegistryRoles { version, in_sync: BTreeSet::new(), ..newer.clone() });
-        }
-        // A single registry can get a new disk, because no standby could take over.
-        let single = roles.filter(|roles| !roles.is_replicated && roles.primary != report.replica);
-        if let Some(single) = single
-            && report.replica.address == host
+        if let Some(known) = &report.roles
+            && roles.is_none_or(|roles| is_newer(known, roles))
         {
-            return change(start_lineage(&report.replica, 0, single.version));
+            // The cluster was restored from a backup, so it adopts the sender's roles. No standby counts as
+            // in sync until the primary proposes it again.
+            let version = known.version.max(roles.map_or(0, |roles| roles.version));
+            return change(RegistryRoles { version, in_sync: BTreeSet::new(), ..known.clone() });
         }
+        let has_registry_address = report.replica.address == host;
         match roles {
-            None if report.replica.address == host => change(start_lineage(&report.replica, 0, 0)),
+            // The first primary is the replica that has the registry's own address.
+            None if has_registry_address => change(start_lineage(&report.replica, 0, 0)),
             None => Decision::Keep,
+            // A registry that never had a standby is back with a new disk. No standby could take over, so the
+            // sender becomes the primary of a new lineage.
+            Some(roles)
+                if !roles.is_replicated && roles.primary != report.replica && has_registry_address =>
+            {
+                change(start_lineage(&report.replica, 0, roles.version))
+            }
             Some(roles) if roles.primary != report.replica => {
                 if is_lost(&roles.primary) && self.is_best_successor(roles, report) {
                     promote(roles, &report.replica)
@@ -123,10 +123,34 @@ impl ReplicaReports {
         }
     }
 
+    /// Stores a report and forgets the replicas that have been silent for too long. Returns the time since
+    /// which the sender has reported continuously.
+    fn record_report(
+        &mut self,
+        roles: Option<&RegistryRoles>,
+        report: &ReplicaReport,
+        now: Duration,
+    ) -> Duration {
+        self.0.retain(|_, received| now < received.at + SILENCE);
+        let continued = self.0.get(&report.replica.address).filter(|received| now < received.at + MAX_GAP);
+        let since = continued.map_or(now, |received| received.since);
+        // A primary that cannot store its new role keeps reporting an old epoch, and never serves. Its
+        // reports are dropped, so that it counts as lost.
+        let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
+        let is_stale_primary =
+            roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch);
+        if report.is_starting || !is_stale_primary {
+            self.0
+                .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
+        }
+        since
+    }
+
     /// Returns the roles in which the replica at `address` is the primary, although it may lack images.
     ///
     /// # Errors
-    /// If this replica is not running, or the primary is.
+    /// If this replica does not report, if the primary may still be running, or if a standby that is in sync
+    /// reports and so takes over by itself.
     pub fn force_takeover(
         &self,
         roles: &RegistryRoles,
@@ -154,6 +178,7 @@ impl ReplicaReports {
         Ok(start_lineage(replica, roles.epoch.saturating_add(1), roles.version.saturating_add(1)))
     }
 
+    /// Returns the latest report of a replica, unless another store has replaced it at its address.
     fn find(&self, replica: &RegistryReplica) -> Option<&ReplicaReport> {
         self.0
             .get(&replica.address)
@@ -169,6 +194,8 @@ impl ReplicaReports {
         report: &ReplicaReport,
         is_lost: impl Fn(&RegistryReplica) -> bool,
     ) -> Decision {
+        // An empty primary is also behind a standby in sync that has content, whatever their write counters
+        // say.
         let is_ahead = |other: &&ReplicaReport| {
             other.writes > report.writes
                 || (report.is_empty && !other.is_empty && roles.in_sync.contains(&other.replica))
@@ -177,13 +204,18 @@ impl ReplicaReports {
         if let Some(ahead) = copies.filter(is_ahead).max_by_key(|other| other.writes) {
             return promote(roles, &ahead.replica);
         }
+        // A standby that has neither reported nor been declared lost may be ahead.
         if roles.standbys.iter().any(|standby| self.find(standby).is_none() && !is_lost(standby)) {
             return Decision::Wait;
         }
-        // The new version voids the proposals of the previous process, which may still be on their way.
+        // The roles stay the same, but get a new version. That voids the `in_sync` proposals of the primary's
+        // previous process, which may still be on their way. The new version voids the proposals of the
+        // previous process, which may still be on their way.
         change(roles.clone())
     }
 
+    /// Decides about a report of the running primary. Records which standbys are in sync and drops lost
+    /// standbys. If that changes nothing, hands the role back to the replica at `host` when possible.
     fn decide_for_primary(
         &self,
         host: &str,
@@ -191,6 +223,7 @@ impl ReplicaReports {
         report: &ReplicaReport,
         is_lost: impl Fn(&RegistryReplica) -> bool,
     ) -> Decision {
+        // A proposal only counts if the primary has made it with the current roles.
         if report.roles.as_ref() != Some(roles) {
             return Decision::Keep;
         }
@@ -201,10 +234,11 @@ impl ReplicaReports {
         }
         // Clients such as `docker` know only the address in the image names. So the role returns to the
         // replica with that address, once it is stable and has caught up.
-        let named = roles.in_sync.iter().find(|standby| standby.address == host);
+        let standby_at_host = roles.in_sync.iter().find(|standby| standby.address == host);
         let is_stable = self.0.get(host).is_some_and(|received| received.at >= received.since + STABLE_AFTER);
-        match named.and_then(|standby| self.find(standby)) {
+        match standby_at_host.and_then(|standby| self.find(standby)) {
             Some(standby) if is_stable && report.is_idle && standby.writes >= report.writes => {
+                // The old primary has every write, so it becomes a standby that is in sync.
                 next.standbys.insert(report.replica.clone());
                 next.in_sync.insert(report.replica.clone());
                 promote(&next, &standby.replica)
@@ -222,16 +256,26 @@ impl ReplicaReports {
     }
 }
 
+/// Returns whether the sender's store belongs to the current lineage.
 fn is_copy(report: &ReplicaReport, roles: &RegistryRoles) -> bool {
     report.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage)
 }
 
+/// Returns whether `roles` are later than `other`. Roles that have had a standby are later than roles that
+/// never had one.
+fn is_newer(roles: &RegistryRoles, other: &RegistryRoles) -> bool {
+    (roles.is_replicated, roles.epoch, roles.version) > (other.is_replicated, other.epoch, other.version)
+}
+
+/// Adds the sender as a standby. A store of another lineage may have the only copy of an image and must not
+/// be overwritten, so it only joins if it is empty.
 fn add_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
     let may_join = (report.is_empty || is_copy(report, roles)) && roles.standbys.len() < MAX_STANDBYS;
     let mut next = RegistryRoles { is_replicated: true, ..roles.clone() };
     if may_join && next.standbys.insert(report.replica.clone()) { change(next) } else { Decision::Keep }
 }
 
+/// Returns the roles of a new lineage, without standbys.
 fn start_lineage(primary: &RegistryReplica, epoch: u64, version: u64) -> RegistryRoles {
     let lineage = format!("{}/{epoch}", primary.store);
     RegistryRoles {
@@ -244,6 +288,7 @@ fn start_lineage(primary: &RegistryReplica, epoch: u64, version: u64) -> Registr
     }
 }
 
+/// Makes a standby the primary of the next epoch.
 fn promote(roles: &RegistryRoles, standby: &RegistryReplica) -> Decision {
     let mut next =
         RegistryRoles { primary: standby.clone(), epoch: roles.epoch.saturating_add(1), ..roles.clone() };
@@ -252,6 +297,7 @@ fn promote(roles: &RegistryRoles, standby: &RegistryReplica) -> Decision {
     change(next)
 }
 
+/// Returns the decision to commit `roles` with the next version.
 fn change(roles: RegistryRoles) -> Decision {
     Decision::Change(RegistryRoles { version: roles.version.saturating_add(1), ..roles })
 }

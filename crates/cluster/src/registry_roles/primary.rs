@@ -19,16 +19,19 @@ use crate::model::{RegistryReplica, RegistryRoles};
 /// Time without a heartbeat after which writes stop waiting for a standby.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Knowledge of one process about one epoch in which it is the primary. Positions count changes of its store.
+/// Knowledge of one process about one epoch, the period in which it is the primary. A *position* counts the
+/// changes of the primary's store.
 #[derive(Debug)]
 pub struct Primary {
     roles: RegistryRoles,
+    /// Time at which the lease of the previous primary has certainly expired.
     serves_from: Duration,
     /// Start of the last request that the leader has answered.
     confirmed: Option<Duration>,
     /// Position that each standby has copied.
     copied: BTreeMap<RegistryReplica, u64>,
-    /// Time of the last response whose receipt each standby has confirmed.
+    /// For each standby, when the primary sent the last response that the standby has confirmed. A lease from
+    /// the standby begins at that time.
     heard: BTreeMap<RegistryReplica, Duration>,
     /// Highest position for which a write has waited too long.
     overdue: Option<u64>,
@@ -61,8 +64,9 @@ impl Primary {
         &self.roles
     }
 
-    /// Records the leader's response to a report that was sent at `asked`.
+    /// Records the leader's response to a report that was sent at `asked`. This renews the lease.
     pub fn confirm(&mut self, roles: RegistryRoles, asked: Duration) {
+        // The leader ignores proposals that were made for another version, so it can no longer record them.
         if roles.version != self.roles.version {
             self.proposed.clear();
         }
@@ -82,7 +86,8 @@ impl Primary {
         self.heard.insert(standby.clone(), sent);
     }
 
-    /// Gives up the standbys that lack the write at `position`, although they may be running.
+    /// Records that the write at `position` has waited too long. `propose_in_sync` then drops the standbys
+    /// that lack this write, even if they still send heartbeats.
     pub fn mark_overdue(&mut self, position: u64) {
         self.overdue = self.overdue.max(Some(position));
     }
@@ -105,7 +110,11 @@ impl Primary {
         is_safe
     }
 
-    /// Returns the standbys that the next report proposes as being in sync.
+    /// Returns the standbys that the next report proposes as being in sync:
+    ///
+    /// * those that are in sync and keep up, which means that they send heartbeats and lack no overdue write
+    /// * other standbys that keep up and have every acknowledged write
+    /// * those that were proposed earlier for this version of the roles
     pub fn propose_in_sync(&mut self, now: Duration) -> BTreeSet<RegistryReplica> {
         let keeps_up = |standby: &&RegistryReplica| {
             now < *self.heard.get(*standby).unwrap_or(&self.serves_from) + SILENCE
@@ -120,6 +129,7 @@ impl Primary {
         &kept | &self.proposed
     }
 
+    /// Returns the possible successors.
     fn list_successors(&self) -> impl Iterator<Item = &RegistryReplica> {
         self.roles.in_sync.union(&self.proposed)
     }

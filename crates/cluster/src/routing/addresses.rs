@@ -20,8 +20,8 @@ use std::{
 };
 use wharf_routes::host::is_within;
 
-/// Label of nodes with the addresses at which visitors reach them, separated by commas. Any other value means
-/// none.
+/// Node label that lists the addresses at which visitors reach the node, separated by commas. A value without
+/// an address means that the node has no public address.
 pub const PUBLIC_ADDRESS_LABEL: &str = "wharf.public-address";
 /// Largest number of A records of a name, and of its AAAA records. An answer with more may not fit into a
 /// packet.
@@ -32,7 +32,7 @@ const MAX_RECORDS: usize = 8;
 pub struct ManagedHost {
     /// Host name or wildcard.
     pub name: String,
-    /// Domain of the settings that contains it.
+    /// The domain in the proxy settings (`record_domains`) that contains the name.
     pub domain: String,
     /// Stack of its first route; `None` if it has no route any more.
     pub stack: Option<String>,
@@ -52,10 +52,12 @@ pub struct ProxyReport {
 /// Public addresses of the nodes, by what is known about their proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAddresses {
+    /// Addresses of ready nodes whose proxy listens at all its ports.
     serving: BTreeSet<IpAddr>,
     /// Addresses of nodes that have not reported yet, as after a change of leader. They are neither added nor
     /// removed.
     uncertain: BTreeSet<IpAddr>,
+    /// Addresses of all nodes, with or without a proxy.
     all: BTreeSet<IpAddr>,
     /// True if nodes run a proxy, and none of them has a public address.
     are_all_private: bool,
@@ -81,10 +83,13 @@ pub struct RecordPlan {
     pub result: Option<HostRecords>,
 }
 
-/// Returns the domain of the settings in which the cluster may keep the records of a name.
+/// Returns the longest of `domains` that contains `host`, or `None` if the cluster must not manage the
+/// records of that name.
 #[must_use]
 pub fn find_domain<'a>(domains: &'a BTreeSet<String>, host: &str) -> Option<&'a String> {
-    // Labels such as `_acme-challenge` and the marks of ownership belong to other protocols.
+    // Names with a DNS label that starts with `_`, such as `_acme-challenge`, belong to other protocols or
+    // hold the marks of ownership. Labels such as `_acme-challenge` and the marks of ownership belong to
+    // other protocols.
     let is_site = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label.starts_with('_'));
     domains.iter().filter(|domain| is_site && is_within(host, domain)).max_by_key(|domain| domain.len())
 }
@@ -96,10 +101,12 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
     let routed = routing.table.routes.iter().zip(&routing.sources).flat_map(|(route, source)| {
         source.router.rule.list_hosts().into_iter().map(move |host| (host, Some(&route.stack)))
     });
-    let earlier = state.all_host_records().map(|(host, _)| &**host);
-    let earlier = earlier.chain(settings.takeovers.iter().map(String::as_str)).map(|host| (host, None));
+    // Names without a route are checked too, if the cluster has stored records for them or a takeover is
+    // pending.
+    let stored = state.all_host_records().map(|(host, _)| &**host);
+    let unrouted = stored.chain(settings.takeovers.iter().map(String::as_str)).map(|host| (host, None));
     let mut seen = BTreeSet::new();
-    let hosts = routed.chain(earlier).filter(|(host, _)| seen.insert(*host));
+    let hosts = routed.chain(unrouted).filter(|(host, _)| seen.insert(*host));
     hosts
         .filter_map(|(host, stack)| {
             Some(ManagedHost {
@@ -112,8 +119,11 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         .collect()
 }
 
-/// Returns the addresses at which visitors reach a node. The address of a NAT gateway is left out, because it
-/// may forward no port.
+/// Returns the addresses at which visitors reach a node: those of its label, or else its first public IPv4
+/// and IPv6 address.
+///
+/// Without the label, two kinds of addresses are left out: that of a NAT gateway, which may forward no port,
+/// and the cluster's floating address, which moves between nodes.
 #[must_use]
 pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     if let Some(label) = node.labels.get(PUBLIC_ADDRESS_LABEL) {
@@ -124,11 +134,13 @@ pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
         text.parse::<IpAddr>().ok().filter(|address| is_public(*address) && Some(*address) != floating)
     };
     let advertised = parse(&node.description.address);
-    let own: Vec<IpAddr> = node.description.addresses.iter().filter_map(parse).collect();
-    // A gateway that translates IPv4 usually blocks incoming connections of IPv6, too.
+    let interface_addresses: Vec<IpAddr> = node.description.addresses.iter().filter_map(parse).collect();
+    // A machine without a public IPv4 address of its own is behind a NAT gateway, which usually blocks
+    // incoming IPv6 connections too. So its own addresses only count if one of them is IPv4. A gateway that
+    // translates IPv4 usually blocks incoming connections of IPv6, too.
     let mut candidates = Vec::from_iter(advertised);
-    if own.iter().any(IpAddr::is_ipv4) {
-        candidates.extend(own);
+    if interface_addresses.iter().any(IpAddr::is_ipv4) {
+        candidates.extend(interface_addresses);
     }
     let first_ipv4 = candidates.iter().copied().find(IpAddr::is_ipv4);
     let first_ipv6 = candidates.iter().copied().find(IpAddr::is_ipv6);
@@ -156,10 +168,12 @@ impl NodeAddresses {
             }
             let listens =
                 |report: &ProxyReport| ports.iter().all(|(_, port)| report.ports.contains(&u32::from(*port)));
-            // A problem alone does not count: the route of any user can cause one on all nodes.
+            // A proxy that listens counts as serving even if it reports a problem, because the route of any
+            // user can cause a problem on all nodes.
             let is_ready = node.status.state == NodeState::Ready;
             match find_report(node.id) {
                 Some(report) if is_ready && listens(&report) => result.serving.extend(addresses),
+                // The proxy has failed to listen, so its addresses lose their records.
                 Some(report) if is_ready && report.has_problem => {}
                 _ => result.uncertain.extend(addresses),
             }
@@ -168,8 +182,8 @@ impl NodeAddresses {
         result
     }
 
-    /// Returns the addresses for a host name. Its `present` addresses are kept as long as they serve
-    /// requests.
+    /// Returns the addresses that a host name should have, at most `MAX_RECORDS` of each IP version. The
+    /// `present` addresses are preferred, as long as they are serving or uncertain.
     ///
     /// # Errors
     /// Returns the reason if there is no address.
@@ -197,7 +211,14 @@ pub fn find_mark(state: &State) -> &str {
     state.cluster().map_or("", |cluster| cluster.id.as_str())
 }
 
-/// Decides how the records of a name change.
+/// Decides how the records of a name change. The first case that applies wins:
+///
+/// 1. The name has neither a route nor records of this cluster: the cluster forgets it.
+/// 2. The name has a CNAME record: no change.
+/// 3. All its records belong to others, and there is no takeover: no change.
+/// 4. No node can serve it: no change.
+/// 5. Otherwise its records are set to the addresses from `NodeAddresses::choose`. Records of others stay,
+///    except in a takeover.
 #[must_use]
 pub fn plan_records(
     state: &State,
@@ -206,8 +227,9 @@ pub fn plan_records(
     found: &FoundRecords,
 ) -> RecordPlan {
     let stored = state.host_records(&host.name);
-    // A cluster that was restored from a backup has the same mark. If both run, neither touches the other's
-    // new addresses.
+    // A cluster that was restored from a backup has the same mark as the original, and both may run. So a
+    // marked record only counts as this cluster's if its address is that of a node, or is stored in the
+    // state.
     let is_familiar = |address: &IpAddr| {
         nodes.all.contains(address) || stored.is_some_and(|stored| stored.addresses.contains(address))
     };
@@ -216,7 +238,7 @@ pub fn plan_records(
         .filter(|(address, mark)| mark.as_deref() == Some(find_mark(state)) && is_familiar(address))
         .map(|(address, _)| *address)
         .collect();
-    let leave = |status| RecordPlan {
+    let keep_records = |status| RecordPlan {
         result: Some(HostRecords { addresses: own.clone(), status }),
         ..RecordPlan::default()
     };
@@ -224,20 +246,26 @@ pub fn plan_records(
         return RecordPlan::default();
     }
     if let Some(target) = &found.alias {
-        return leave(RecordStatus::Alias(target.clone()));
+        return keep_records(RecordStatus::Alias(target.clone()));
     }
     let changeable = if host.takes_over && host.stack.is_some() { &present } else { &own };
     let foreign = &present - changeable;
+    // A foreign record with a mark was made by another Wharf cluster.
     let has_other_cluster =
         foreign.iter().any(|address| matches!(found.addresses.get(address), Some(Some(_))));
     if changeable.is_empty() && !foreign.is_empty() {
-        return leave(if has_other_cluster { RecordStatus::OtherCluster } else { RecordStatus::Foreign });
+        return keep_records(if has_other_cluster {
+            RecordStatus::OtherCluster
+        } else {
+            RecordStatus::Foreign
+        });
     }
-    // Without a successor, the addresses stay: the leader may be wrong about the nodes, and resolvers cache a
-    // missing name.
+    // If no node can serve the name, its records stay: the leader may be wrong about the nodes, and resolvers
+    // would cache that the name is missing. Without a successor, the addresses stay: the leader may be wrong
+    // about the nodes, and resolvers cache a missing name.
     let wanted = match nodes.choose(changeable) {
         Ok(wanted) => &wanted - &foreign,
-        Err(status) => return leave(status),
+        Err(status) => return keep_records(status),
     };
     let status = if has_other_cluster { RecordStatus::OtherCluster } else { RecordStatus::Kept };
     RecordPlan {

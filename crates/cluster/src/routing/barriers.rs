@@ -19,16 +19,19 @@ use wharf_routes::{
     table::{Route, RouteTarget},
 };
 
-/// Largest number of barriers before one route. If it needs more, the last one takes all its requests.
+/// Largest number of exact barriers before one route. If the route needs more, one further barrier takes all
+/// its requests.
 const MAX_BARRIERS: usize = 8;
 
 /// Router that is left out.
 struct Barrier<'a> {
+    /// Service whose labels declare the router.
     owner: &'a Labelled<'a>,
     router: &'a Router,
+    /// Why the router is left out.
     reason: &'a str,
-    /// True if it also closes routes of other stacks. Without a host, one mistake would close all sites of
-    /// the cluster.
+    /// True if the barrier also closes routes of other stacks. That needs a rule that is limited to hosts, or
+    /// one mistake would close all sites of the cluster. The stack must also be allowed to use these hosts.
     concerns_others: bool,
 }
 
@@ -44,43 +47,44 @@ impl Barrier<'_> {
             && self.router.rule.shares_host(&route.rule)
     }
 
-    /// Returns the broken route that goes before `route`. With `is_whole`, it takes all requests of `route`,
-    /// and otherwise only the requests that this router matches too.
-    fn close(&self, route: &Route, is_whole: bool) -> (Route, RouteSource) {
+    /// Returns the broken route that goes before `route`. With `closes_whole_route`, it takes all requests of
+    /// `route`, and otherwise only the requests that this router matches too.
+    fn close(&self, route: &Route, closes_whole_route: bool) -> (Route, RouteSource) {
         let Barrier { owner, router, reason, .. } = self;
-        let own_rule = (!is_whole).then(|| router.rule.clone());
+        let own_rule = (!closes_whole_route).then(|| router.rule.clone());
         let closed = Route {
             stack: owner.stack.to_owned(),
             name: router.name.clone(),
             rule: Rule::All([route.rule.clone()].into_iter().chain(own_rule).collect()),
-            serves_http: route.serves_http && (is_whole || router.serves_http),
-            serves_https: route.serves_https && (is_whole || router.tls != Tls::Off),
+            serves_http: route.serves_http && (closes_whole_route || router.serves_http),
+            serves_https: route.serves_https && (closes_whole_route || router.tls != Tls::Off),
             steps: Vec::new(),
             target: RouteTarget::Broken((*reason).to_owned()),
         };
-        // Without names, it gets no certificates.
+        // Certificates are ordered for the host names of a route's source. The barrier needs none, so its
+        // source gets an empty rule and no domains.
         let router = Router { rule: Rule::Any(Vec::new()), domains: Vec::new(), ..Router::clone(router) };
         (closed, RouteSource { service: owner.service.name.clone(), router, helpers: BTreeSet::new() })
     }
 }
 
-/// Moves the routers for whose hosts a stack has no permit to its barriers.
+/// Turns each router of a service into a barrier if its stack has no permit for the router's hosts.
 pub(super) fn bar_unpermitted(state: &State, labelled: &mut Labelled<'_>) {
-    let Labelled { stack, service, found, .. } = labelled;
+    let Labelled { stack, service, declared, .. } = labelled;
     if has_limited_routes(&service.spec) {
-        let unpermitted = found.routers.extract_if(.., |router| !may_have_router(state, stack, router));
+        let unpermitted = declared.routers.extract_if(.., |router| !may_have_router(state, stack, router));
         let reason = format!("stack {stack} has no permit for one of its hosts; see: wharf permit ls");
-        found.barriers.extend(
+        declared.barriers.extend(
             unpermitted.map(|router| Router { receiver: Receiver::Broken(reason.clone()), ..router }),
         );
     }
 }
 
-/// Inserts the barriers of all services into the table.
+/// Inserts the barriers of all services into the table, each directly before the routes that it closes.
 pub(super) fn insert_barriers(state: &State, routing: &mut Routing, labelled: &[Labelled<'_>]) {
     let mut barriers: Vec<Barrier<'_>> = Vec::new();
     for owner in labelled {
-        for router in &owner.found.barriers {
+        for router in &owner.declared.barriers {
             let Receiver::Broken(reason) = &router.receiver else { continue };
             let concerns_others = router.rule.find_host_limit().is_some()
                 && (!has_limited_routes(&owner.service.spec) || may_have_router(state, owner.stack, router));
@@ -95,11 +99,10 @@ pub(super) fn insert_barriers(state: &State, routing: &mut Routing, labelled: &[
     let mut all = Vec::with_capacity(routes.len());
     for (route, source) in routes.into_iter().zip(sources) {
         let preceding = barriers.iter().filter(|barrier| barrier.precedes(&route, &source));
-        all.extend(
-            preceding
-                .zip(0..=MAX_BARRIERS)
-                .map(|(barrier, index)| barrier.close(&route, index == MAX_BARRIERS)),
-        );
+        for (index, barrier) in preceding.take(MAX_BARRIERS + 1).enumerate() {
+            let closes_whole_route = index == MAX_BARRIERS;
+            all.push(barrier.close(&route, closes_whole_route));
+        }
         all.push((route, source));
     }
     (routing.table.routes, routing.sources) = all.into_iter().unzip();

@@ -21,7 +21,8 @@ use wharf_routes::{
     labels::{Router, Tls},
 };
 
-/// Name of the certificate for the names that have no other one. With it, clients can say what is wrong.
+/// Name of the certificate that proxies present for a host without a certificate. Clients show this name in
+/// their error message.
 pub const FALLBACK_NAME: &str = "no-certificate.invalid";
 /// Delays after the first failures. Let's Encrypt allows five failed checks of a name in an hour.
 const RETRY_DELAYS: [Duration; 4] = [
@@ -35,66 +36,94 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub const OWN_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Longest pause that an authority can ask for. The limits of Let's Encrypt apply to a week.
 const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Rest of a certificate's validity, from which on a missing renewal is reported.
+/// A missing renewal is reported when the certificate expires within this time.
 const WARNING_TIME: Duration = Duration::from_secs(21 * 24 * 3600);
 /// Time after which a due renewal counts as missing.
 const RENEWAL_TIME: Duration = Duration::from_secs(10 * 60);
 /// Longest stored reason of a failure, in characters.
 const MAX_PROBLEM_LENGTH: usize = 1000;
-/// Number of kinds of challenges.
+/// Number of kinds of ACME challenges: HTTP, TLS-ALPN and DNS.
 const CHALLENGE_KINDS: u32 = 3;
 
-/// Certificates that routes use, each with the stacks of these routes.
+/// Value of `due` for an attempt that an admin has asked for.
+const DUE_ON_REQUEST: Timestamp = Timestamp(0);
+
+/// Certificates that routes use, by issuer and name, each with the stacks of these routes.
 pub type WantedCertificates = BTreeMap<(Issuer, String), BTreeSet<String>>;
 
-/// Returns the certificates that the routes use at a time.
+/// Returns the certificates that the routes use at a time. Each host name is served by the first of:
+///
+/// 1. a valid certificate that an admin has uploaded, and that covers the name
+/// 2. the wildcard of its domain, if a route asks for that wildcard and it can be obtained
+/// 3. a certificate of its own
 #[must_use]
 pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCertificates {
-    let acme = &state.proxy_settings().acme;
-    let mut hosts = WantedCertificates::new();
-    for (route, source) in
-        routing.table.routes.iter().zip(&routing.sources).filter(|(route, _)| route.serves_https)
-    {
-        hosts.entry((Issuer::Cluster, FALLBACK_NAME.to_owned())).or_default();
-        let router = &source.router;
-        for host in router.list_certificate_hosts() {
-            hosts
-                .entry((choose_issuer(acme, router.tls, host), host.to_owned()))
-                .or_default()
-                .insert(route.stack.clone());
-        }
-    }
-    // Each host is served by an admin's valid certificate that covers it, else by a wildcard that a route
-    // asks for, else by a certificate of its own.
-    let added = state.site_certificates().filter(|certificate| certificate.issuer == Issuer::User);
-    let added: Vec<_> = added
-        .filter_map(|added| Some((&added.name, added.issued.as_ref().filter(|issued| issued.expires > now)?)))
+    let requested = list_requested_names(state, routing);
+    let valid_uploads: Vec<_> = state
+        .site_certificates()
+        .filter(|certificate| certificate.issuer == Issuer::User)
+        .filter_map(|upload| {
+            Some((&upload.name, upload.issued.as_ref().filter(|issued| issued.expires > now)?))
+        })
         .collect();
-    let has_dns = acme.dns.is_some() && acme.challenges.contains(&ChallengeKind::Dns);
     let mut wanted = WantedCertificates::new();
-    for ((issuer, host), stacks) in &hosts {
+    for ((issuer, host), stacks) in &requested {
+        // The wildcard of `www.example.org` is `*.example.org`.
         let wildcard = host.split_once('.').map(|(_, domain)| (*issuer, format!("*.{domain}")));
-        // Without a wildcard, each name gets a certificate of its own. That publishes the names and uses up
-        // the authority's limits, so it waits for the last day of an existing wildcard.
-        let is_failing = |name: &str| {
-            let certificate = state.site_certificate(Issuer::Acme, name);
-            let issued = certificate.and_then(|certificate| certificate.issued.as_ref());
-            (!has_dns || certificate.is_some_and(|certificate| certificate.failures > 0))
-                && issued.is_none_or(|issued| issued.expires <= now.plus(DAY))
+        let key = if let Some((name, _)) =
+            valid_uploads.iter().find(|(_, issued)| issued.names.iter().any(|name| covers(name, host)))
+        {
+            (Issuer::User, name.to_string())
+        } else if let Some(wildcard) = wildcard
+            && requested.contains_key(&wildcard)
+            && (*issuer == Issuer::Cluster || !is_wildcard_failing(state, &wildcard.1, now))
+        {
+            wildcard
+        } else {
+            (*issuer, host.clone())
         };
-        let wildcard = wildcard.filter(|wildcard| {
-            hosts.contains_key(wildcard) && (*issuer == Issuer::Cluster || !is_failing(&wildcard.1))
-        });
-        let of_user = added.iter().find(|(_, issued)| issued.names.iter().any(|name| covers(name, host)));
-        let key = of_user
-            .map(|(name, _)| (Issuer::User, name.to_string()))
-            .or(wildcard)
-            .unwrap_or_else(|| (*issuer, host.clone()));
         wanted.entry(key).or_default().extend(stacks.iter().cloned());
     }
     wanted
 }
 
+/// Returns the host names and wildcards for which the HTTPS routes ask, as if each got a certificate of its
+/// own.
+fn list_requested_names(state: &State, routing: &Routing) -> WantedCertificates {
+    let acme = &state.proxy_settings().acme;
+    let mut requested = WantedCertificates::new();
+    for (route, source) in
+        routing.table.routes.iter().zip(&routing.sources).filter(|(route, _)| route.serves_https)
+    {
+        requested.entry((Issuer::Cluster, FALLBACK_NAME.to_owned())).or_default();
+        let router = &source.router;
+        for host in router.list_certificate_hosts() {
+            requested
+                .entry((choose_issuer(acme, router.tls, host), host.to_owned()))
+                .or_default()
+                .insert(route.stack.clone());
+        }
+    }
+    requested
+}
+
+/// Returns whether an ACME wildcard is given up, because it lacks the DNS challenge or its last attempt has
+/// failed.
+///
+/// Each name then gets a certificate of its own. That publishes the names and uses up the authority's limits,
+/// so a wildcard that has been issued is only given up on its last day.
+fn is_wildcard_failing(state: &State, wildcard: &str, now: Timestamp) -> bool {
+    let acme = &state.proxy_settings().acme;
+    let has_dns_challenge = acme.dns.is_some() && acme.challenges.contains(&ChallengeKind::Dns);
+    let certificate = state.site_certificate(Issuer::Acme, wildcard);
+    let issued = certificate.and_then(|certificate| certificate.issued.as_ref());
+    (!has_dns_challenge || certificate.is_some_and(|certificate| certificate.failures > 0))
+        && issued.is_none_or(|issued| issued.expires <= now.plus(DAY))
+}
+
+/// Returns who issues the certificate for a host name. Public authorities cannot issue one for an internal
+/// name. A private ACME authority, which is configured with `ca_pem`, gets all names except `localhost` and
+/// IP addresses.
 pub(super) fn choose_issuer(acme: &AcmeSettings, tls: Tls, host: &str) -> Issuer {
     let suits_private_authority =
         !acme.ca_pem.is_empty() && !is_within(host, "localhost") && host.parse::<std::net::IpAddr>().is_err();
@@ -103,12 +132,17 @@ pub(super) fn choose_issuer(acme: &AcmeSettings, tls: Tls, host: &str) -> Issuer
     if uses_acme { Issuer::Acme } else { Issuer::Cluster }
 }
 
-/// Returns whether the leader should get a certificate now.
+/// Returns whether the leader should get a certificate now. It never gets an admin's certificate. Others are
+/// due if they have no record yet, or if `check_renewal` allows it and:
+///
+/// * the time of the next attempt has come, or
+/// * the settings name a better ACME authority, or
+/// * the certificate is not valid yet
 #[must_use]
 pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool {
     let directory = &state.proxy_settings().acme.directory;
-    // Clients may not trust another authority yet, so it replaces a certificate early only if it cannot be
-    // worse.
+    // Clients may not trust a newly configured authority yet. So it replaces a certificate early only if it
+    // cannot be worse: the old authority is Let's Encrypt's staging server, or the new one is Let's Encrypt.
     let has_better_authority = |certificate: &SiteCertificate| {
         let is_better =
             |old: &String| old != directory && (old == LETS_ENCRYPT_STAGING || directory == LETS_ENCRYPT);
@@ -116,7 +150,8 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
             && certificate.failures == 0
             && certificate.issued.as_ref().is_none_or(|issued| is_better(&issued.directory))
     };
-    // It was issued while the clocks were ahead.
+    // A certificate of the cluster that expires more than a full lifetime from now was issued while the
+    // clocks were ahead.
     let is_not_yet_valid = |certificate: &SiteCertificate| {
         issuer == Issuer::Cluster
             && certificate.failures == 0
@@ -166,9 +201,10 @@ pub fn list_private_hosts(routing: &Routing) -> BTreeSet<String> {
     list(Tls::Internal).filter(|host| !public.contains(host)).map(str::to_owned).collect()
 }
 
-/// Returns whether the proxies get a certificate. One of ACME would outrank the cluster's own, so they do not
-/// get it while the settings or the routes leave its name to the cluster's authority. It stays stored, in
-/// case these return.
+/// Returns whether the proxies get a certificate. `private_hosts` is the result of `list_private_hosts`.
+///
+/// An ACME certificate would outrank the cluster's own. So it is withheld while the settings or the routes
+/// assign its name to the cluster's authority. It stays stored, in case they change back.
 #[must_use]
 pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, certificate: &SiteCertificate) -> bool {
     certificate.issuer != Issuer::Acme
@@ -234,7 +270,7 @@ pub fn lacks_certificate(state: &State, host: &str, now: Timestamp) -> bool {
         && !valid.any(|issued| issued.names.iter().any(|name| covers(name, host)))
 }
 
-/// Returns the ports that at least one proxy has.
+/// Returns the entrances (HTTP, HTTPS) at which at least one proxy listens.
 #[must_use]
 pub fn list_entrances(state: &State, routing: &Routing) -> BTreeSet<Entrance> {
     state.nodes().flat_map(|node| routing.list_ports(state, node)).map(|(entrance, _)| entrance).collect()
@@ -269,7 +305,7 @@ pub fn choose_challenge(
     } else {
         "none of the allowed challenges is possible; see: wharf proxy show"
     };
-    failures.checked_rem(possible.len()).map(|index| possible[index]).ok_or(reason)
+    if possible.is_empty() { Err(reason) } else { Ok(possible[failures % possible.len()]) }
 }
 
 /// Returns the record of a certificate after a failed attempt. An older certificate stays in use. `pause` is
@@ -286,21 +322,26 @@ pub fn record_failure(
     let certificate = state.site_certificate(issuer, name);
     let (issued, failures) =
         certificate.map_or((None, 0), |certificate| (certificate.issued.clone(), certificate.failures));
-    // An attempt that an admin has asked for was due at 0. It moves on to another challenge, but stays among
-    // the short delays.
-    let is_manual = certificate.is_some_and(|certificate| certificate.due == Timestamp(0));
+    let is_manual = certificate.is_some_and(|certificate| certificate.due == DUE_ON_REQUEST);
     let postponements = certificate.map_or(0, |certificate| certificate.postponements);
+    // The count of failures selects both the delay and the next challenge. An attempt that an admin has asked
+    // for restarts the backoff, but keeps the remainder, so that the challenges still take turns.
     let (failures, postponements) = if is_manual {
         (failures.saturating_sub(postponements) % CHALLENGE_KINDS, 0)
     } else {
         (failures, postponements)
     };
-    let asked = Duration::from_secs(pause.unwrap_or_default().min(MAX_PAUSE).as_secs());
-    let delay = RETRY_DELAYS.get(failures as usize).copied().unwrap_or(DAY).max(asked);
-    // Some attempts must remain before a certificate with a short life expires.
-    let rest =
-        issued.as_ref().map(|issued| issued.expires.duration_since(now)).filter(|rest| !rest.is_zero());
-    let delay = rest.map_or(delay, |rest| delay.min((rest / 2).max(RETRY_DELAYS[2] * 2)));
+    let asked_pause = Duration::from_secs(pause.unwrap_or_default().min(MAX_PAUSE).as_secs());
+    let mut delay = RETRY_DELAYS.get(failures as usize).copied().unwrap_or(DAY).max(asked_pause);
+    // Some attempts must remain before a certificate with a short life expires. So the delay is capped at
+    // half of the remaining validity, but that cap is at least 20 minutes.
+    let remaining_validity =
+        issued.as_ref().map_or(Duration::ZERO, |issued| issued.expires.duration_since(now));
+    if !remaining_validity.is_zero() {
+        delay = delay.min((remaining_validity / 2).max(RETRY_DELAYS[2] * 2));
+    }
+    // Postponements are only stored from feature level 6 on.
+    let is_postponed = pause.is_some() && state.level() >= Level::SIXTH;
     let problem = problem.chars().take(MAX_PROBLEM_LENGTH).collect();
     SiteCertificate {
         issuer,
@@ -308,14 +349,16 @@ pub fn record_failure(
         issued,
         due: now.plus(delay),
         failures: failures.saturating_add(1),
-        postponements: postponements
-            .saturating_add(u32::from(pause.is_some() && state.level() >= Level::SIXTH)),
+        postponements: postponements.saturating_add(u32::from(is_postponed)),
         problem,
     }
 }
 
-/// Returns the certificates to remove. ACME certificates stay until they expire, because their routes may
-/// return, and authorities limit the number of certificates and of failures.
+/// Returns the certificates that no route wants, and that can be removed. Those of admins are never removed.
+///
+/// Authorities limit the number of certificates and of failures, and a route may return. So an ACME
+/// certificate stays until it expires, and a record of failed attempts until a day after its next attempt was
+/// due.
 pub fn list_obsolete<'a>(
     state: &'a State,
     wanted: &'a WantedCertificates,

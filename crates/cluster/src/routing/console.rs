@@ -1,5 +1,5 @@
-//! The route of the console's host name. It comes before all others, so no service gets the cookies of its
-//! visitors.
+//! The proxies' route for the host name of the web console. It comes before all other routes, so no service
+//! gets the cookies of the console's visitors.
 
 use super::{RouteSource, Routing};
 use crate::{model::ServiceName, state::State};
@@ -23,6 +23,7 @@ impl Routing {
             return;
         }
         let router = create_console_router(host);
+        // `CONSOLE_SERVICE` is a reserved id that stands for the console instead of a service.
         let pool = Pool { services: vec![CONSOLE_SERVICE], ..Pool::default() };
         let route = Route {
             stack: CONSOLE_STACK.to_owned(),
@@ -44,7 +45,8 @@ impl Routing {
         let service = ServiceName::new(CONSOLE_STACK, &router.name);
         self.table.routes.insert(0, route);
         self.sources.insert(0, RouteSource { service, router, helpers: BTreeSet::new() });
-        // With other options, a route of a user could demand certificates from the console's visitors.
+        // A user's route could give this host name other TLS options, and so demand client certificates from
+        // the console's visitors. So the host name is pinned to the default options.
         let handshakes = &mut self.table.handshakes;
         if handshakes.find_name(host) != DEFAULT_OPTIONS {
             handshakes.hosts.insert(host.clone(), DEFAULT_OPTIONS.to_owned());

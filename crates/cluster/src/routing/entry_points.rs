@@ -21,7 +21,9 @@ use wharf_routes::{
 pub(super) struct Inheritance<'a> {
     /// Services of Traefik with their options, by their stacks.
     of_stacks: BTreeMap<&'a str, Vec<(&'a Service, EntryPoints)>>,
+    /// Entry points in the Traefik files that an admin has uploaded.
     of_file: Option<&'a EntryPoints>,
+    /// The cluster's default, which exists if the proxy settings prefer HTTPS.
     default: Option<EntryPoints>,
 }
 
@@ -37,16 +39,20 @@ pub(super) fn read_traefik_options(spec: &ServiceSpec) -> Option<EntryPoints> {
 }
 
 impl<'a> Inheritance<'a> {
+    /// Collects the entry points, and records the Traefik services that it reads as inputs of `routing`.
     pub(super) fn new(state: &'a State, file: &'a FileDeclarations, routing: &mut Routing) -> Self {
         let prefers_https = state.proxy_settings().prefers_https;
         let mut of_stacks: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // A Traefik in a stack must not take away what an admin demands for the whole cluster.
-        let reads_stacks = prefers_https && file.entry_points.is_none();
-        for service in state.services().filter(|service| reads_stacks && !service.removing) {
-            let Some(found) = read_traefik_options(&service.spec) else { continue };
-            routing.inputs.entry(service.id).or_default();
-            let stack = find_service_owner(&service.name, &service.spec);
-            of_stacks.entry(stack).or_default().push((&**service, found));
+        // The setting `prefers_https` turns on the inheritance from stacks. A Traefik in a stack must not
+        // override what an admin demands for the whole cluster, so stacks are ignored if the files have entry
+        // points.
+        if prefers_https && file.entry_points.is_none() {
+            for service in state.services().filter(|service| !service.removing) {
+                let Some(found) = read_traefik_options(&service.spec) else { continue };
+                routing.inputs.entry(service.id).or_default();
+                let stack = find_service_owner(&service.name, &service.spec);
+                of_stacks.entry(stack).or_default().push((&**service, found));
+            }
         }
         Inheritance {
             of_stacks,
@@ -55,6 +61,8 @@ impl<'a> Inheritance<'a> {
         }
     }
 
+    /// Returns the entry points of a Traefik in the service's stack. An admin's service ignores a Traefik
+    /// that a non-admin user has written.
     fn find_in_stack(&self, service: &Service) -> Option<&EntryPoints> {
         let candidates = self.of_stacks.get(find_service_owner(&service.name, &service.spec))?;
         candidates.iter().find(|(traefik, _)| may_rely_on(service, traefik)).map(|(_, found)| found)
@@ -66,8 +74,10 @@ impl<'a> Inheritance<'a> {
             || has_enabling_label([&service.spec.template.container.labels, &service.spec.labels])
     }
 
-    /// Gives a router of a service what it inherits. Returns the middlewares of the entry points in Traefik's
-    /// files.
+    /// Gives a router of a service the settings that it inherits.
+    ///
+    /// Middlewares from a Traefik in the stack are put before the router's own. Middlewares from Traefik's
+    /// files are returned instead, because the caller has to look up their names in these files.
     pub(super) fn complete(&self, service: &Service, router: &mut Router) -> Vec<String> {
         if let Some(found) = self.of_file {
             return found.complete(router);
@@ -80,7 +90,8 @@ impl<'a> Inheritance<'a> {
     }
 }
 
-/// Returns notes that say how the routers of a stack are served whose labels do not say it.
+/// Returns notes for the plan of a stack: how the routes with inherited settings will be served, and which
+/// Traefik services provide such settings.
 pub(super) fn write_inheritance_notes(
     state: &State,
     routing: &Routing,
@@ -91,13 +102,7 @@ pub(super) fn write_inheritance_notes(
     let routes = routing.table.routes.iter().zip(&routing.sources);
     for (route, source) in routes.filter(|(route, _)| route.stack == stack) {
         let router = &source.router;
-        let is_broken = matches!(route.target, RouteTarget::Broken(_));
-        let Some(choices) = router.choices else { continue };
-        if is_broken {
-            continue;
-        }
-        let is_plain_by_labels = choices.on_http && !choices.on_https && choices.tls != Some(true);
-        if choices.has_resolver || (is_plain_by_labels && !router.redirects) {
+        if matches!(route.target, RouteTarget::Broken(_)) || is_served_as_labelled(router) {
             continue;
         }
         let schemes = match (route.serves_http, router.tls) {
@@ -126,13 +131,26 @@ pub(super) fn write_inheritance_notes(
             format!("route {} will serve {schemes}{certificate}{hint}", route.name),
         ));
     }
-    let is_read = settings.prefers_https
+    let reads_stack_traefik = settings.prefers_https
         && !settings.ignores_traefik_labels
         && FileDeclarations::read(&settings.traefik_file).entry_points.is_none();
-    let traefik = state.services_of(stack).filter(|service| !service.removing && is_read);
-    for service in traefik.filter(|service| read_traefik_options(&service.spec).is_some()) {
-        let note = "Wharf's proxy takes the TLS, redirects and middlewares of its entry points for the routes of this stack, as long as the file has this service";
-        notes.push((service.name.clone(), note.to_owned()));
+    if reads_stack_traefik {
+        let is_traefik =
+            |service: &Service| !service.removing && read_traefik_options(&service.spec).is_some();
+        for service in state.services_of(stack).filter(|service| is_traefik(service)) {
+            let note = "Wharf's proxy takes the TLS, redirects and middlewares of its entry points for the routes of this stack, as long as the file has this service";
+            notes.push((service.name.clone(), note.to_owned()));
+        }
     }
     notes
+}
+
+/// Returns whether the labels of a router already tell how it is served, so that it needs no note.
+fn is_served_as_labelled(router: &Router) -> bool {
+    // `choices` are the settings that Traefik's labels make explicitly. A router without them is declared in
+    // Wharf's short form of labels, and inherits nothing.
+    let Some(choices) = router.choices else { return true };
+    let asks_for_plain_http = choices.on_http && !choices.on_https && choices.tls != Some(true);
+    // Labels that name a certificate resolver ask for HTTPS.
+    choices.has_resolver || (asks_for_plain_http && !router.redirects)
 }

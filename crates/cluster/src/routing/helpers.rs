@@ -36,8 +36,9 @@ pub(super) struct Search<'a> {
     pub(super) needed: &'a mut Needed,
 }
 
-/// Returns whether the routes of a service may depend on the settings of another service in its stack. An
-/// admin's routes need no permits, so a user must not decide about them.
+/// Returns whether the routes of `service` may depend on the settings of `other`, a service in the same
+/// stack. A non-admin user's service (one with limited routes) may rely on any service. An admin's routes
+/// need no permits, so they may only rely on services of admins.
 pub(super) fn may_rely_on(service: &Service, other: &Service) -> bool {
     has_limited_routes(&service.spec) || is_of_admin(other)
 }
@@ -48,7 +49,7 @@ pub(super) fn add_needed(needed: &mut Needed, service: &Service) {
 }
 
 impl Search<'_> {
-    /// Adds to a step what it names.
+    /// Looks up the helper that a step names, and writes it into the step.
     pub(super) fn complete(&mut self, step: &mut Step) -> Result<(), Unusable> {
         match step {
             Step::ForwardAuth(auth) => self.find_authorizer(auth),
@@ -103,9 +104,10 @@ impl Search<'_> {
                 )));
             }
         }
-        // Each replica of Docker Compose is a service here.
+        // Docker Compose creates each replica as a container, which is a service of its own here (a *run*).
+        // All of these share the requests. Of services from a stack's file, only the first is called.
         let count = if services.iter().all(|service| service.is_run()) { services.len() } else { 1 };
-        let network = self.owner.and_then(|owner| owner.found.network.as_deref());
+        let network = self.owner.and_then(|owner| owner.declared.network.as_deref());
         for service in services.into_iter().take(count) {
             add_needed(self.needed, service);
             let id = self.routing.add_reach(self.state, service, network);
@@ -117,6 +119,7 @@ impl Search<'_> {
     /// Finds the backend with the error pages, which exactly one stack must declare.
     fn find_pages(&mut self, pages: &mut ErrorPages) -> Result<(), Unusable> {
         let name = pages.backend.name.as_str();
+        // For each stack that declares the backend, the trusted services that declare it.
         let mut stacks = (self.backends.iter())
             .filter(|((stack, backend), _)| {
                 *backend == name && self.owner.is_none_or(|owner| owner.stack == *stack)
@@ -133,13 +136,17 @@ impl Search<'_> {
                 "needs labels that begin with traefik.http.services.{name} in {place}"
             )));
         };
-        owners.iter().for_each(|owner| add_needed(self.needed, owner.service));
-        let declared = owners.first().and_then(|owner| owner.found.backends.get(name)).cloned();
-        let target =
-            declared.map(|backend| self.routing.add_tasks(self.state, backend?, &owners)).transpose();
-        if let Some(RouteTarget::Tasks(backend)) =
-            target.map_err(|reason| Unusable(format!("has no pages: {reason}")))?
-        {
+        for owner in &owners {
+            add_needed(self.needed, owner.service);
+        }
+        let Some(declared) = owners.first().and_then(|owner| owner.declared.backends.get(name)).cloned()
+        else {
+            return Ok(());
+        };
+        let target = declared
+            .and_then(|backend| self.routing.add_tasks(self.state, backend, &owners))
+            .map_err(|reason| Unusable(format!("has no pages: {reason}")))?;
+        if let RouteTarget::Tasks(backend) = target {
             pages.backend = *backend;
         }
         Ok(())
@@ -152,7 +159,8 @@ impl Search<'_> {
         })?;
         let mut others = self.list_candidates(self.state);
         others.retain(|other| may_rely_on(owner.service, other));
-        // An admin's service may mount a secret of another stack, which the user could not mount.
+        // An admin's service may mount a secret of another stack, which a non-admin user could not mount. So
+        // a user's middleware takes from an admin's service only the secrets of its own stack.
         let may_read = |service: &Service, used: &FileUse| {
             let stack = self.state.file(used.kind, &used.source).and_then(|file| file.stack.as_deref());
             is_of_admin(owner.service) || !is_of_admin(service) || stack == Some(owner.stack)
@@ -176,12 +184,17 @@ impl Search<'_> {
     }
 }
 
+/// Returns whether a middleware can call a service by the host name `host`: `SERVICE`, `SERVICE.STACK`,
+/// `STACK_SERVICE`, or a network alias.
 fn has_name(service: &Service, host: &str) -> bool {
     let container = &service.spec.template.container;
     let stack = find_service_owner(&service.name, &service.spec);
     let name = local_name(&service.name.service);
-    let in_project =
-        service.spec.run.and(container.labels.get("com.docker.compose.service")).map_or(name, String::as_str);
+    // A container that Docker Compose has created carries the name of its Compose service in a label.
+    let in_project = match container.labels.get("com.docker.compose.service") {
+        Some(compose_name) if service.is_run() => compose_name.as_str(),
+        _ => name,
+    };
     let aliases = container.networks.values().flat_map(|network| network.aliases.iter().cloned());
     list_host_names(name, in_project, stack)
         .into_iter()

@@ -1,9 +1,15 @@
 //! Resolves the names of a route's middlewares to the steps that a proxy executes.
 //!
-//! `NAME@file` is looked up in Traefik's files. Other names are looked up in the route's own stack, and else
-//! *borrowed* from the only other stack in which an admin defines them, for which a non-admin user needs a
-//! permit. A chain is a middleware that names further middlewares, which are looked up from the place of the
-//! chain.
+//! * `NAME@file` is looked up in the Traefik files that an admin has uploaded.
+//! * Other names are looked up in the labels of the route's own stack.
+//! * A name that this stack does not define is *borrowed* from the only other stack in which an admin defines
+//!   it.
+//!
+//! A non-admin user needs a permit for a middleware from the files or from another stack.
+//!
+//! A *chain* is a middleware that names further middlewares, which are looked up from the place of the chain.
+//! The *helpers* of a middleware are the services and secrets that it needs, such as an authentication
+//! service.
 
 use super::{
     Routing,
@@ -61,35 +67,44 @@ impl<'a> Middlewares<'a> {
         let mut middlewares =
             Middlewares { state, file, backends, owners: BTreeMap::new(), completed: RefCell::default() };
         for owner in labelled {
-            for name in owner.found.middlewares.keys() {
+            for name in owner.declared.middlewares.keys() {
                 middlewares.owners.entry(name).or_default().entry(owner.stack).or_default().push(owner);
             }
         }
         middlewares
     }
 
-    /// Returns the actions of the middlewares that a route of `referrer` inherits from Traefik's files, and
-    /// of the middlewares that it names. `trusts_users` is true if the users of its stack could have declared
-    /// the route themselves.
+    /// Returns the steps of a route that `declarer` declares, and adds the services that they need to
+    /// `needed`.
+    ///
+    /// `inherited` are the names of the middlewares that the route inherits from Traefik's files, and `own`
+    /// are the names in its labels. `trusts_users` is true if the non-admin users of its stack could have
+    /// declared the route themselves, so that their services may define its middlewares and be their helpers.
     pub(super) fn resolve(
         &self,
         routing: &mut Routing,
-        referrer: &'a Labelled<'a>,
+        declarer: &'a Labelled<'a>,
         trusts_users: bool,
-        [inherited, own]: [&'a [String]; 2],
+        inherited: &'a [String],
+        own: &'a [String],
         needed: &mut Needed,
     ) -> Result<Vec<Step>, Unusable> {
         let references =
-            inherited.iter().map(|name| (None, name)).chain(own.iter().map(|name| (Some(referrer), name)));
+            inherited.iter().map(|name| (None, name)).chain(own.iter().map(|name| (Some(declarer), name)));
+        // A stack of the references that remain, with the next one on top. A chain is replaced by its
+        // members.
         let mut pending: Vec<(Place<'a>, &String)> = references.rev().collect();
         let mut resolved = Vec::new();
+        // The trust in non-admin users ends at the route's own stack.
         let trusts_users_at =
-            |place: Place<'a>| trusts_users && place.is_some_and(|place| place.stack == referrer.stack);
+            |place: Place<'a>| trusts_users && place.is_some_and(|place| place.stack == declarer.stack);
         for _ in 0..=MAX_MIDDLEWARES {
             let Some((referrer, reference)) = pending.pop() else { return Ok(resolved) };
             let (name, asks_for_file) = split_reference(reference);
             let (owner, middleware) = self.find(referrer, trusts_users_at(referrer), name, asks_for_file)?;
-            owner.iter().for_each(|owner| add_needed(needed, owner.service));
+            if let Some(owner) = owner {
+                add_needed(needed, owner.service);
+            }
             match middleware {
                 Middleware::Chain(names) => pending.extend(names.iter().rev().map(|name| (owner, name))),
                 Middleware::Steps(steps) => {
@@ -116,7 +131,7 @@ impl<'a> Middlewares<'a> {
         )))
     }
 
-    /// Adds their helpers to the steps of a middleware.
+    /// Looks up the helpers that the steps of a middleware name, and writes them into the steps.
     fn complete(
         &self,
         routing: &mut Routing,
@@ -146,23 +161,12 @@ impl<'a> Middlewares<'a> {
         name: &str,
         asks_for_file: bool,
     ) -> Result<(Place<'a>, &'a Middleware), Unusable> {
-        let stack = referrer.map_or("", |referrer| referrer.stack);
-        let check_permit = || {
-            if referrer.is_some_and(|referrer| has_limited_routes(&referrer.service.spec))
-                && !may_borrow_middleware(self.state, stack, name)
-            {
-                Err(Unusable(format!(
-                    "stack {stack} does not define the middleware {name}, and has no permit for that of an admin"
-                )))
-            } else {
-                Ok(())
-            }
-        };
         let in_file = self.file.middlewares.get(name);
+        // A reference in Traefik's files needs no `@file` to find a definition in these files.
         if let Some(definition) = in_file
             && (asks_for_file || referrer.is_none())
         {
-            check_permit()?;
+            self.check_permit(referrer, name)?;
             return Ok((None, definition.as_ref().map_err(Clone::clone)?));
         }
         let missing = || {
@@ -176,31 +180,10 @@ impl<'a> Middlewares<'a> {
             })
         };
         let stacks = self.owners.get(name).ok_or_else(missing)?;
-        let select = |owners: &[&'a Labelled<'a>], trusts_users: bool| {
-            let trusted = owners.iter().copied().filter(|owner| trusts_users || is_of_admin(owner.service));
-            Some(Vec::from_iter(trusted)).filter(|trusted| !trusted.is_empty())
-        };
-        let mut lenders = stacks.values().filter_map(|owners| select(owners, false));
-        let own = referrer.and_then(|referrer| select(stacks.get(referrer.stack)?, trusts_users));
-        if own.is_none() {
-            check_permit()?;
-        }
-        let owners = match (own, lenders.next(), lenders.next()) {
-            (Some(own), ..) => own,
-            (None, Some(only), None) => only,
-            (None, None, _) => {
-                return Err(Unusable(format!(
-                    "no admin has defined the middleware {name}, so other stacks cannot use it"
-                )));
-            }
-            (None, Some(_), Some(_)) => {
-                return Err(Unusable(format!(
-                    "several other stacks define the middleware {name}; define it where it is used, or rename one"
-                )));
-            }
-        };
+        let owners = self.choose_owners(stacks, referrer, trusts_users, name)?;
+        // Several services of the chosen stack may define the middleware, but they must agree.
         let mut definitions =
-            owners.iter().filter_map(|owner| Some((*owner, owner.found.middlewares.get(name)?)));
+            owners.iter().filter_map(|owner| Some((*owner, owner.declared.middlewares.get(name)?)));
         let (owner, definition) = definitions.next().ok_or_else(missing)?;
         if let Some((other, _)) = definitions.find(|(_, other)| *other != definition) {
             return Err(Unusable(format!(
@@ -209,5 +192,53 @@ impl<'a> Middlewares<'a> {
             )));
         }
         Ok((Some(owner), definition.as_ref().map_err(Clone::clone)?))
+    }
+
+    /// Returns the services whose definition of the middleware `name` applies: those of the referrer's own
+    /// stack, or else those of the only stack in which an admin defines it. `stacks` has all services that
+    /// define the name.
+    fn choose_owners(
+        &self,
+        stacks: &BTreeMap<&'a str, Vec<&'a Labelled<'a>>>,
+        referrer: Place<'a>,
+        trusts_users: bool,
+        name: &str,
+    ) -> Result<Vec<&'a Labelled<'a>>, Unusable> {
+        if let Some(referrer) = referrer
+            && let Some(owners) = stacks.get(referrer.stack)
+        {
+            let trusted: Vec<_> =
+                owners.iter().copied().filter(|owner| trusts_users || is_of_admin(owner.service)).collect();
+            if !trusted.is_empty() {
+                return Ok(trusted);
+            }
+        }
+        self.check_permit(referrer, name)?;
+        let mut lending_stacks = stacks
+            .values()
+            .map(|owners| Vec::from_iter(owners.iter().copied().filter(|owner| is_of_admin(owner.service))))
+            .filter(|of_admins| !of_admins.is_empty());
+        match (lending_stacks.next(), lending_stacks.next()) {
+            (Some(only), None) => Ok(only),
+            (None, _) => Err(Unusable(format!(
+                "no admin has defined the middleware {name}, so other stacks cannot use it"
+            ))),
+            (Some(_), Some(_)) => Err(Unusable(format!(
+                "several other stacks define the middleware {name}; define it where it is used, or rename one"
+            ))),
+        }
+    }
+
+    /// Checks that `referrer` may use an admin's middleware. Only services of non-admin users, which have
+    /// limited routes, need a permit.
+    fn check_permit(&self, referrer: Place<'a>, name: &str) -> Result<(), Unusable> {
+        let Some(referrer) = referrer else { return Ok(()) };
+        let stack = referrer.stack;
+        if has_limited_routes(&referrer.service.spec) && !may_borrow_middleware(self.state, stack, name) {
+            return Err(Unusable(format!(
+                "stack {stack} does not define the middleware {name}, and has no permit for that of an admin"
+            )));
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! Notes of a plan about routes: routes that will not work, and ports that the proxies leave to services.
+//! Writes the notes that a plan shows about the HTTP routes of a stack: routes that will not work, and ports
+//! at which the proxies do not listen because a service publishes them.
 
 use super::{
     Routing, describe_shadow, entry_points::write_inheritance_notes, publishes_port, read_declarations,
@@ -18,22 +19,25 @@ use wharf_routes::{
 pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
     let settings = after.proxy_settings();
     let mut notes = Vec::new();
-    let mut is_concerned = false;
+    // Deriving the routing table is expensive, so it is only done if the stack has routers or a port of the
+    // proxies.
+    let mut affects_proxies = false;
     for (name, service) in &spec.services {
+        // Barriers are routers with invalid labels. With `reads_traefik` false, only Wharf's own labels
+        // count.
         let count_routers = |reads_traefik| {
             read_declarations(name, service, reads_traefik)
                 .map_or(0, |found| found.routers.len() + found.barriers.len())
         };
         let ports = [settings.options.http_port, settings.options.https_port];
-        let routers = count_routers(true);
-        notes.extend(
-            describe_network(&spec.name, name, service)
-                .map(|note| (ServiceName::new(&spec.name, name), note)),
-        );
-        is_concerned |= routers > 0
+        let router_count = count_routers(true);
+        if let Some(note) = describe_network(&spec.name, name, service) {
+            notes.push((ServiceName::new(&spec.name, name), note));
+        }
+        affects_proxies |= router_count > 0
             || ports.iter().any(|port| publishes_port(&service.template.container, *port).is_some());
         let labels = [&service.template.container.labels, &service.labels];
-        let note = match routers {
+        let note = match router_count {
             0 if service.mode.is_job() && read_labels(name, labels, true).gets_requests() => {
                 "its labels for routes have no effect, because it is a job".to_owned()
             }
@@ -41,7 +45,7 @@ pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, 
             _ if after.level() < Level::FIFTH => {
                 format!("Wharf serves routes only from feature level {} on", Level::FIFTH)
             }
-            _ if settings.ignores_traefik_labels && routers > count_routers(false) => {
+            _ if settings.ignores_traefik_labels && router_count > count_routers(false) => {
                 "only Traefik reads its labels; to let Wharf serve them: wharf proxy set --traefik-labels on"
                     .to_owned()
             }
@@ -52,9 +56,10 @@ pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, 
         };
         notes.push((ServiceName::new(&spec.name, name), note));
     }
-    if is_concerned {
+    if affects_proxies {
         let routing = Routing::derive(after);
         notes.extend(describe_routes(&routing, &spec.name));
+        notes.extend(describe_port_owners(&routing, &spec.name));
         notes.extend(write_inheritance_notes(after, &routing, &spec.name));
     }
     notes
@@ -70,11 +75,13 @@ fn describe_network(stack: &str, name: &str, service: &ServiceSpec) -> Option<St
     })
 }
 
+/// Returns notes about the routes of a stack that are broken, or that have a *shadow*: an earlier route that
+/// gets all their requests.
 fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)> {
-    let routes = || routing.table.routes.iter().zip(&routing.sources);
+    let routes = routing.table.routes.iter().zip(&routing.sources);
     let mut notes = Vec::new();
     for ((route, source), shadow) in
-        routes().zip(routing.find_shadows()).filter(|((route, _), _)| route.stack == stack)
+        routes.zip(routing.find_shadows()).filter(|((route, _), _)| route.stack == stack)
     {
         let note = match (&route.target, shadow) {
             (RouteTarget::Broken(reason), _) => {
@@ -89,14 +96,22 @@ fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)>
             }
             _ => continue,
         };
+        // A router with invalid labels can become several broken routes, which would repeat the note.
         // A barrier can stand before several routes.
         let note = (source.service.clone(), note);
         if !notes.contains(&note) {
             notes.push(note);
         }
     }
-    let first_with_routes =
-        routes().find(|(route, _)| route.stack == stack).map(|(_, source)| &source.service);
+    notes
+}
+
+/// Returns a note for each service that takes a port from the proxies. If that service is in another stack,
+/// the note goes to the first service of `stack` that has a route.
+fn describe_port_owners(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)> {
+    let mut routes = routing.table.routes.iter().zip(&routing.sources);
+    let first_with_routes = routes.find(|(route, _)| route.stack == stack).map(|(_, source)| &source.service);
+    let mut notes = Vec::new();
     for owner in &routing.port_owners {
         let port = owner.port;
         let place = if owner.nodes.is_some() { " on its nodes" } else { "" };

@@ -21,11 +21,12 @@ pub struct PortOwner {
     pub nodes: Option<BTreeSet<NodeId>>,
 }
 
-/// Returns whether a node runs a proxy while there are routes. An agent without root cannot open ports of its
-/// machine.
+/// Returns whether a node runs a proxy while there are routes.
 ///
-/// A proxy has the keys of all routes, and its counts scale services. So only trusted nodes run one, unless
-/// an admin selects the nodes by another label.
+/// A proxy has the private keys of all routes, and its request counts drive autoscaling. So only trusted
+/// nodes run one, unless an admin selects the nodes by a label (`KEY` or `KEY=VALUE`). A rootless agent runs
+/// none, because it cannot open the ports of its machine. Neither does an agent that only supports the host
+/// network.
 #[must_use]
 pub fn runs_proxy(state: &State, node: &Node) -> bool {
     let selector = &state.proxy_settings().node_label;
@@ -45,7 +46,8 @@ pub(crate) fn publishes_port(container: &ContainerSpec, port: u16) -> Option<Por
         .map(|(.., mode)| mode)
 }
 
-/// Returns the services that have ports of the proxies, and adds the services that may get one to `inputs`.
+/// Returns the services that publish a port of the proxies. Adds the services that may do so to `inputs`, the
+/// services whose changes make the routes outdated.
 pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, Input>) -> Vec<PortOwner> {
     let options = &state.proxy_settings().options;
     let mut owners = Vec::new();
@@ -67,14 +69,17 @@ pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, Input>
                 == Some(PortMode::Host)
         });
         let nodes: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect();
-        // A stack's own proxy, such as Traefik, takes the port on all nodes. Otherwise, Wharf's proxies would
-        // serve the same host names on the other nodes. An admin who selects the proxy nodes by a label wants
-        // exactly that.
-        let is_declared = !service.is_run()
+        // A service takes the port on all nodes in two cases:
+        //
+        // * It publishes the port on all nodes.
+        // * A stack's file declares the port in any mode, as for its own Traefik. Otherwise, Wharf's proxies
+        //   would serve the same host names on the other nodes. An admin who selects the proxy nodes by a
+        //   label wants exactly that, so this case does not apply then.
+        let is_in_stack_file = !service.is_run()
             && !service.removing
             && publishes_port(&service.spec.template.container, port).is_some();
         let is_everywhere = state.publishing_service(port, Protocol::Tcp) == Some(service.id)
-            || (is_declared && state.proxy_settings().node_label.is_empty());
+            || (is_in_stack_file && state.proxy_settings().node_label.is_empty());
         if is_everywhere || !nodes.is_empty() {
             owners.push(PortOwner {
                 port,
@@ -87,7 +92,7 @@ pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, Input>
 }
 
 impl Routing {
-    /// Returns the ports at which the proxy of a node listens.
+    /// Returns the ports at which the proxy of a node listens. Port 0 in the options turns a port off.
     #[must_use]
     pub fn list_ports(&self, state: &State, node: &Node) -> Vec<(Entrance, u16)> {
         if self.table.routes.is_empty() || !runs_proxy(state, node) {

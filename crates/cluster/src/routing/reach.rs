@@ -21,16 +21,21 @@ use wharf_routes::table::Reach;
 #[must_use]
 pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<String, NetworkSpec>) -> bool {
     let container = &spec.template.container;
-    let is_overlay = |name: &String| {
-        let known =
-            declared.get(name).filter(|spec| !spec.external).or_else(|| Some(&state.network(name)?.spec));
-        // The proxies would take all subnets of a small network, and leave none for the nodes of its tasks.
-        let is_too_small = |spec: &NetworkSpec| {
-            spec.subnet.is_some_and(|subnet| (spec.driver.max_nodes(subnet) as usize) < state.nodes().count())
+    let suits_proxies = |name: &String| {
+        let network = declared
+            .get(name)
+            .filter(|network| !network.external)
+            .or_else(|| Some(&state.network(name)?.spec));
+        // A network that is not known yet is assumed to suit.
+        let Some(network) = network else { return true };
+        // Each node in a network takes a subnet of it. The proxies would take all subnets of a small network,
+        // and leave none for the nodes of its tasks. An encrypted network is used even so.
+        let is_too_small = || {
+            network
+                .subnet
+                .is_some_and(|subnet| (network.driver.max_nodes(subnet) as usize) < state.nodes().count())
         };
-        known.is_none_or(|spec| {
-            spec.driver == NetworkDriver::Overlay && (spec.encrypted || !is_too_small(spec))
-        })
+        network.driver == NetworkDriver::Overlay && (network.encrypted || !is_too_small())
     };
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let has_own_network =
@@ -38,39 +43,45 @@ pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<Stri
     if state.level() < Level::FIFTH || !has_own_network {
         return false;
     }
-    !container.networks.keys().any(is_overlay)
+    !container.networks.keys().any(suits_proxies)
         && read_declarations("", spec, reads_traefik).is_some_and(|found| found.gets_requests())
 }
 
 impl Routing {
-    /// Adds the way to the tasks of a service. Returns the id under which proxies know them. `preferred`
-    /// names a network.
+    /// Records in the table how proxies reach the tasks of a service. Returns the id under which proxies know
+    /// these tasks. `preferred` is the network that the service's labels name.
     pub(super) fn add_reach(
         &mut self,
         state: &State,
         service: &Arc<Service>,
         preferred: Option<&str>,
     ) -> Result<u64, Unusable> {
-        // The address belongs to the task whose network is shared.
-        let owner = service.spec.template.container.shared_namespaces.network.as_ref();
-        let owner = owner.and_then(|name| state.service_named(&ServiceName::new(&service.name.stack, name)));
-        // Standalone containers of all users share their names, so the name may belong to somebody else by
-        // now.
+        // A service that shares the network namespace of another service has no address, so proxies reach it
+        // at the tasks of that other service.
+        let namespace_owner = service.spec.template.container.shared_namespaces.network.as_ref();
+        let namespace_owner = namespace_owner
+            .and_then(|name| state.service_named(&ServiceName::new(&service.name.stack, name)));
+        // The standalone containers of all users share one set of names, so the name may belong to somebody
+        // else by now. Only a service of the same stack is accepted.
         let stack = find_service_owner(&service.name, &service.spec);
-        let service =
-            owner.filter(|owner| find_service_owner(&owner.name, &owner.spec) == stack).unwrap_or(service);
-        let uses_nodes = service.spec.template.container.network_mode == NetworkMode::Host;
+        let service = namespace_owner
+            .filter(|owner| find_service_owner(&owner.name, &owner.spec) == stack)
+            .unwrap_or(service);
+        let uses_host_network = service.spec.template.container.network_mode == NetworkMode::Host;
+        // In these two cases, the result depends on the tasks: on their nodes, or on the networks that they
+        // have joined.
         let input = self.inputs.entry(service.id).or_default();
-        if uses_nodes || service.is_standalone() {
+        if uses_host_network || service.is_standalone() {
             *input = Input::SpecAndTasks;
         }
         if self.table.services.contains_key(&service.id.0) {
             return Ok(service.id.0);
         }
-        let reach = if uses_nodes {
+        let reach = if uses_host_network {
             let running = state
                 .tasks_of(service.id)
                 .filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
+            // A global service keeps its tasks on nodes that are down, so these nodes are filtered out.
             // A global service keeps its tasks on nodes that are down.
             let nodes = running.filter_map(|task| state.node(task.node?));
             let nodes = nodes.filter(|node| node.status.state != NodeState::Down);
@@ -90,8 +101,13 @@ impl Routing {
             Reach::Network(network.vni)
         };
         self.table.services.insert(service.id.0, reach);
-        self.table.sleepers.extend(service.spec.can_sleep().then_some(service.id.0));
-        self.table.stopped.extend((state.activity(service) == Activity::Stopped).then_some(service.id.0));
+        // Sleepers are services that are scaled to zero when idle, and that a request wakes.
+        if service.spec.can_sleep() {
+            self.table.sleepers.push(service.id.0);
+        }
+        if state.activity(service) == Activity::Stopped {
+            self.table.stopped.insert(service.id.0);
+        }
         Ok(service.id.0)
     }
 }
@@ -116,6 +132,8 @@ fn choose_network<'a>(
         let is_preferred = preferred.is_some_and(|name| {
             *network.name == *name || *network.name == format!("{}_{name}", service.name.stack)
         });
+        // A service only joins `ingress` if none of its networks can span all nodes (see `needs_ingress`), so
+        // its other networks then count as local.
         let is_local = network.spec.driver != NetworkDriver::Overlay
             || (container.joins_ingress && *network.name != *INGRESS_NETWORK);
         (

@@ -1,4 +1,4 @@
-//! Finds the routes that get no requests, because earlier ones match all of them.
+//! Finds the HTTP routes that get no requests, because an earlier route, their *shadow*, matches all of them.
 
 use super::Routing;
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ impl Routing {
         for route in &self.table.routes {
             let hosts = route.rule.find_host_limit().unwrap_or_else(|| vec![""]);
             let host = hosts.first().copied().unwrap_or_default();
+            // The wildcard of `www.example.org` is `*.example.org`.
             let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
             let mut steps = MAX_STEPS;
             // A route that matches all requests must match those for the first host, so only routes for this
@@ -31,10 +32,13 @@ impl Routing {
             };
             let over_http = if route.serves_http { find_among(|other| other.serves_http) } else { None };
             let over_https = if route.serves_https { find_among(|other| other.serves_https) } else { None };
+            // The route still gets requests if it has no shadow for one of its schemes.
             let is_reached =
                 (route.serves_http && over_http.is_none()) || (route.serves_https && over_https.is_none());
             shadows.push(if is_reached { None } else { over_https.or(over_http) });
-            hosts.into_iter().for_each(|host| earlier.entry(host).or_default().push(route));
+            for host in hosts {
+                earlier.entry(host).or_default().push(route);
+            }
         }
         shadows
     }
