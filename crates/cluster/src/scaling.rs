@@ -44,7 +44,7 @@ pub struct Loads {
     pub traffic: BTreeMap<ServiceId, Traffic>,
     /// True if `traffic` has the requests of all proxies.
     pub has_all_traffic: bool,
-    /// Services that the leader itself works with. They wake, and stay awake.
+    /// Services that the leader itself works with. They wake, and stay awake while they are listed here.
     pub leases: BTreeMap<ServiceId, Purpose>,
 }
 
@@ -75,7 +75,7 @@ pub struct Traffic {
     pub open: u64,
 }
 
-/// Scaler of one leader. A new one knows no earlier load, so it removes no task for a whole cooldown.
+/// Autoscaler of one leader. A new leader knows no earlier load, so it removes no task for a whole cooldown.
 #[derive(Clone, Debug, Default)]
 pub struct Scaler {
     services: BTreeMap<ServiceId, Observation>,
@@ -104,6 +104,20 @@ struct Peak {
     reason: String,
 }
 
+/// Decision about one service.
+struct Decision {
+    /// `None` if the number of tasks stays.
+    change: Option<Change>,
+    /// What keeps the number of tasks from following the load.
+    obstacle: Option<ScalingObstacle>,
+}
+
+/// New number of tasks, with the reason for users.
+struct Change {
+    replicas: u32,
+    reason: String,
+}
+
 impl Scaler {
     /// Returns the commands that make all services follow their loads. They must be applied before the next
     /// call.
@@ -112,6 +126,7 @@ impl Scaler {
         let mut commands = Vec::new();
         // Services can share a quota, so each decision sees those before it.
         let mut after = state.clone();
+        // Services that can sleep and that another service needs now, each with the reason.
         let mut needed = find_needed(state);
         for (service, policy) in list_scaled_services(state) {
             let mut observation = earlier_observations.remove(&service.id).unwrap_or_default();
@@ -121,9 +136,9 @@ impl Scaler {
             } else {
                 None
             };
-            let (change, obstacle) =
+            let Decision { change, obstacle } =
                 observation.decide(&after, service, policy, loads, wake_reason.as_ref(), now);
-            if let Some((replicas, reason)) = change {
+            if let Some(Change { replicas, reason }) = change {
                 let version = service.version;
                 let reason = reason.into();
                 let command = Command::ScaleByLoad { service: service.id, version, replicas, reason };
@@ -139,14 +154,17 @@ impl Scaler {
             let has_recent_request = observation
                 .last_request
                 .is_some_and(|at| now.duration_since(at) <= policy.cooldown.to_duration());
-            // An obstacle says why a service stays awake although nothing needs it.
-            let is_explained = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
+            // Users are told why a service that could sleep is awake. If nothing needs the service and it has
+            // an obstacle, that obstacle is the explanation already. Feature level 7 has added
+            // `awake_reason`.
+            let is_explained_by_obstacle = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
             let is_kept_awake = can_sleep && observation.replicas > 0;
-            let awake_reason = if is_kept_awake && !is_explained && state.level() >= Level::SEVENTH {
-                describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
-            } else {
-                String::new()
-            };
+            let awake_reason =
+                if is_kept_awake && !is_explained_by_obstacle && state.level() >= Level::SEVENTH {
+                    describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
+                } else {
+                    String::new()
+                };
             if service.scaling.obstacle != obstacle || service.scaling.awake_reason != awake_reason {
                 commands.push(Command::ExplainScaling { service: service.id, obstacle, awake_reason });
             }
@@ -157,8 +175,7 @@ impl Scaler {
 }
 
 impl Observation {
-    /// Returns the next number of tasks with its reason, if it differs, and what keeps it from following the
-    /// load.
+    /// Records the present need of a service, and decides about its number of tasks.
     fn decide(
         &mut self,
         state: &State,
@@ -167,38 +184,38 @@ impl Observation {
         loads: &Loads,
         wake_reason: Option<&WakeReason>,
         now: Timestamp,
-    ) -> (Option<(u32, String)>, Option<ScalingObstacle>) {
+    ) -> Decision {
         let replicas = count_replicas(&service.spec);
         let need = find_need(state, service, policy, loads, wake_reason, now);
-        // New tasks could be of the failed version, and removed ones the last good ones.
+        // While an update is paused, the number stays: new tasks could be of the failed version, and removed
+        // tasks could be the last good ones. A sleeping service may still wake.
         let is_paused = service.is_paused() && replicas > 0;
-        if self.replicas != replicas {
+        let was_scaled_by_others = self.replicas != replicas;
+        if was_scaled_by_others {
             self.peaks.clear();
         }
-        // A rollback can restore settings with which the service must not sleep.
+        // A peak at the present number blocks scaling down for a whole cooldown. It is added if:
+        //
+        // * somebody else has chosen the number, or this is the first observation
+        // * the measurements are incomplete
+        // * an update is running
+        // * the scaling settings do not fit the service. A rollback can restore a template with which the
+        //   service must not sleep.
         let is_unsettled = is_updating(service) || service.spec.check_scale().is_err();
-        // A peak at the present number blocks scaling down for a whole cooldown.
-        if self.replicas != replicas || need.doubt.is_some() || is_unsettled {
+        if was_scaled_by_others || need.doubt.is_some() || is_unsettled {
             self.add_peak(now, replicas, "");
         }
+        // `wanted` is the need within `min` and `max`. `allowed` is also within the quotas.
         let wanted = if is_paused { replicas } else { policy.limit(need.tasks) };
         let allowed = if wanted > replicas { limit_to_quotas(state, service, wanted) } else { wanted };
         self.add_peak(now, allowed, &need.reason);
         self.peaks.retain(|peak| now.duration_since(peak.at) <= policy.cooldown.to_duration());
-        let change = match self.peaks.front() {
-            _ if allowed > replicas => Some((allowed, need.reason)),
-            Some(Peak { tasks: 0, .. }) if is_unproven(state, service, now) => None,
-            Some(Peak { tasks: peak, reason, .. }) if *peak < replicas => {
-                let cooldown = format_duration(policy.cooldown.to_duration());
-                let reason = match peak {
-                    0 => format!("it was idle for {cooldown}"),
-                    _ => format!("{reason}; it was not higher for {cooldown}"),
-                };
-                Some((policy.limit(*peak), reason))
-            }
-            _ => None,
+        let change = if allowed > replicas {
+            Some(Change { replicas: allowed, reason: need.reason })
+        } else {
+            self.plan_scale_down(state, service, policy, now)
         };
-        self.replicas = change.as_ref().map_or(replicas, |(next, _)| *next);
+        self.replicas = change.as_ref().map_or(replicas, |change| change.replicas);
         let obstacle = if is_paused {
             Some(ScalingObstacle::PausedUpdate)
         } else if allowed < wanted {
@@ -212,9 +229,34 @@ impl Observation {
         } else {
             None
         };
-        (change, obstacle)
+        Decision { change, obstacle }
     }
 
+    /// Returns the change to the highest need within the cooldown, if the service has more tasks than that.
+    fn plan_scale_down(
+        &self,
+        state: &State,
+        service: &Service,
+        policy: &ScalePolicy,
+        now: Timestamp,
+    ) -> Option<Change> {
+        let peak = self.peaks.front()?;
+        // Sleep removes all tasks, and would hide a crash loop of a service that has not proven to work.
+        if peak.tasks == 0 && is_unproven(state, service, now) {
+            return None;
+        }
+        if peak.tasks >= count_replicas(&service.spec) {
+            return None;
+        }
+        let cooldown = format_duration(policy.cooldown.to_duration());
+        let reason = match peak.tasks {
+            0 => format!("it was idle for {cooldown}"),
+            _ => format!("{}; it was not higher for {cooldown}", peak.reason),
+        };
+        Some(Change { replicas: policy.limit(peak.tasks), reason })
+    }
+
+    /// Records a need. Earlier needs that are not higher can never be the maximum again, so they are dropped.
     fn add_peak(&mut self, now: Timestamp, tasks: u32, reason: &str) {
         self.peaks.retain(|earlier| earlier.tasks > tasks);
         self.peaks.push_back(Peak { at: now, tasks, reason: reason.to_owned() });
@@ -228,6 +270,7 @@ impl Observation {
         stored: Option<ScalingObstacle>,
         now: Timestamp,
     ) -> Option<ScalingObstacle> {
+        // The default time means that this is the first observation.
         if self.obstacle != present || self.obstacle_since == Timestamp::default() {
             self.obstacle = present;
             self.obstacle_since = now;
@@ -245,6 +288,7 @@ fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
     // A quota counts a sleeping service with one task, so it can always wake.
     let mut allowed = count_replicas(&service.spec).max(1);
     let mut highest = wanted;
+    // A service that is at its quota already needs only this one check, and no binary search.
     // A service that stays at its quota needs only this check.
     if allowed < highest && !is_allowed(allowed + 1) {
         return allowed;

@@ -80,7 +80,8 @@ pub struct UnplacedGroup {
     pub tasks: Vec<TaskId>,
     /// Reason, with the number of nodes that each filter rejected.
     pub reason: Arc<str>,
-    /// True if the tasks only wait for a dependency, and the feature level allows to store that.
+    /// True if the tasks only wait for another service. Always false before feature level 6, which cannot
+    /// store that.
     pub is_wait: bool,
     /// True if the reason has to be proposed: the state does not contain it yet, or a task is still `new` and
     /// becomes `pending` when the reason is stored.
@@ -117,16 +118,48 @@ impl Decisions {
     }
 }
 
+/// Position of a group in the order of placement. The fields are compared in their order, and `false` comes
+/// first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupOrder {
+    precedence: Reverse<i32>,
+    /// Groups that replace previous tasks come first, because the resources that these release are reserved
+    /// for them.
+    has_no_replacements: bool,
+    /// A group with affinities comes after the services that these are about.
+    has_affinities: bool,
+    /// A group that reads a bind-mounted directory has to be on the node of the task that writes it. So
+    /// groups that only read come last, and before them those that both read and write.
+    only_reads_directories: bool,
+    reads_directories: bool,
+}
+
+impl GroupOrder {
+    fn of(group: &Group<'_>) -> Self {
+        let container = &group.template.container;
+        let reads_directories = container.list_read_directories().next().is_some();
+        let writes_directories = container.data_directories().next().is_some();
+        GroupOrder {
+            precedence: Reverse(group.precedence),
+            has_no_replacements: !group.has_replacements,
+            has_affinities: !group.template.placement.affinities.is_empty(),
+            only_reads_directories: reads_directories && !writes_directories,
+            reads_directories,
+        }
+    }
+}
+
 /// Chooses nodes for all wanted tasks without a node.
 #[must_use]
 pub fn schedule(state: &State) -> Decisions {
-    let groups: BTreeSet<(ServiceId, u64)> = state.unplaced_groups().collect();
+    let group_keys: BTreeSet<(ServiceId, u64)> = state.unplaced_groups().collect();
+    // A stored reason is obsolete if its group has no task without a node any more.
     let mut obsolete_reasons: BTreeSet<(ServiceId, u64)> = state
         .services()
         .flat_map(|service| service.unplaced.keys().map(|version| (service.id, *version)))
-        .filter(|key| !groups.contains(key))
+        .filter(|key| !group_keys.contains(key))
         .collect();
-    if groups.is_empty() {
+    if group_keys.is_empty() {
         return Decisions {
             obsolete_reasons: obsolete_reasons.into_iter().collect(),
             ..Decisions::default()
@@ -136,16 +169,8 @@ pub fn schedule(state: &State) -> Decisions {
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(state, &empty_load);
     let mut groups: Vec<Group<'_>> =
-        groups.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
-    // Among equally important groups, successors come first, because the resources that previous tasks
-    // release are reserved for them. Groups with affinities follow the services that these are about, and
-    // readers of a path follow its writers.
-    groups.sort_by_key(|group| {
-        let follows = !group.template.placement.affinities.is_empty();
-        let reads = group.template.container.list_read_directories().next().is_some();
-        let writes = group.template.container.data_directories().next().is_some();
-        (Reverse(group.precedence), !group.has_replacements, follows, reads && !writes, reads)
-    });
+        group_keys.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
+    groups.sort_by_key(GroupOrder::of);
     claims::hold_capacity(&mut view, &groups);
     sleepers::reserve_all_capacity(&mut view);
     let mut decisions = order::place_groups(&view, &groups);

@@ -22,8 +22,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Way in which a service needs another service.
 #[derive(Clone, Copy)]
 enum Link {
+    /// `depends_on`.
     Dependency,
+    /// A required `near` affinity.
     Neighbour,
+    /// `exec_in`: the service runs its command in a container of the other service.
     Command,
 }
 
@@ -34,7 +37,8 @@ fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item 
     let dependencies =
         spec.depends_on.keys().map(move |name| (Link::Dependency, ServiceName::new(stack, name)));
     let rules = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
-    // A user may have no rights in the other stack.
+    // An affinity may name a service of another stack. A non-admin user may have no permissions there and
+    // must not wake it, so such a link only counts in a spec of an admin, which has no `author`.
     let neighbours = rules
         .map(move |rule| rule.resolve(&service.name))
         .filter(move |name| name.stack == *stack || spec.author.is_none());
@@ -48,8 +52,10 @@ fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item 
     names.filter_map(move |(link, name)| Some((link, &**state.service_named(&name)?)))
 }
 
-/// Visits the services that `first` needs through any chain, the nearest first, except for those in `visited`
-/// and behind them. `visit` also gets the last link, and the service that has it.
+/// Visits the services that `first` needs through any chain of links, the nearest first. Services in
+/// `visited` are skipped, and their links are not followed.
+///
+/// `visit` gets the needed service, the last link of the chain, and the service that has this link.
 fn follow_links<'a>(
     state: &'a State,
     first: &'a Service,
@@ -84,16 +90,16 @@ pub(crate) fn find_needed(state: &State) -> BTreeMap<ServiceId, String> {
         return reasons;
     }
     let linked = state.services().filter(|service| list_links(state, service).next().is_some());
-    for user in linked.filter(|service| !service.removing && is_active(state, service)) {
-        follow_links(state, user, &mut visited, |needed, link, owner| {
+    for dependent in linked.filter(|service| !service.removing && is_active(state, service)) {
+        follow_links(state, dependent, &mut visited, |needed, link, owner| {
             if !needed.spec.can_sleep() {
                 return;
             }
-            let name = &user.name;
+            let name = &dependent.name;
             let reason = match link {
                 // The readers of a stack may have no right to know other stacks.
                 _ if name.stack != needed.name.stack => "a service of another stack needs it".to_owned(),
-                _ if owner.id != user.id => format!("{name} needs it through {}", owner.name),
+                _ if owner.id != dependent.id => format!("{name} needs it through {}", owner.name),
                 Link::Dependency => format!("{name} depends on it"),
                 Link::Neighbour => format!("{name} must be near it"),
                 Link::Command => format!("{name} runs a command in it"),
@@ -115,16 +121,20 @@ pub(crate) fn has_users(state: &State, service: &Service) -> bool {
 pub(crate) fn list_needed_sleepers<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     let mut sleepers = Vec::new();
     follow_links(state, service, &mut BTreeSet::new(), |needed, _, _| {
-        sleepers.extend(needed.spec.can_sleep().then_some(needed));
+        if needed.spec.can_sleep() {
+            sleepers.push(needed);
+        }
     });
     sleepers
 }
 
-/// Returns why the new tasks of a service wait for a service that wakes. They would have found it healthy if
-/// it had not slept, so they wait for that, whatever their conditions are.
+/// Returns why the new tasks of a service wait for a needed service that sleeps or wakes. Without sleep, they
+/// would have found that service healthy. So they wait until it is, whatever their `depends_on` conditions
+/// say.
 pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
-    // A task that replaces another task starts at once, as it does without sleep.
-    let is_first = || {
+    // A task that replaces another task does not wait for a waking service, because it would not wait without
+    // sleep either. Tasks of jobs always count as first tasks.
+    let places_first_tasks = || {
         service.spec.mode.is_job()
             || !state
                 .tasks_of(service.id)
@@ -132,9 +142,12 @@ pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
     };
     let is_awaited = |other: &&Service| match state.activity(other) {
         Activity::Asleep => true,
-        // A service that has not slept yet starts for the first time, and the conditions of `depends_on`
-        // decide.
-        Activity::Waking => !other.scaling.changes.is_empty() && !has_failed_task(state, other) && is_first(),
+        Activity::Waking => {
+            // A service that was never scaled has not slept. It starts for the first time, so the conditions
+            // of `depends_on` decide.
+            let has_slept = !other.scaling.changes.is_empty();
+            has_slept && !has_failed_task(state, other) && places_first_tasks()
+        }
         Activity::Stopped | Activity::Running => false,
     };
     let other = list_needed_sleepers(state, service).into_iter().find(is_awaited)?;
@@ -153,8 +166,11 @@ fn has_failed_task(state: &State, service: &Service) -> bool {
     state.tasks_of(service.id).any(|task| task.desired != DesiredState::Remove && has_ended(task))
 }
 
-/// Returns whether a service must stay awake until a task has run for its `monitor` time, because it was
-/// changed since its last sleep, or a task has failed. Sleep removes the tasks, and would hide a crash loop.
+/// Returns whether a service must stay awake, because its tasks have not proven to work. Sleep removes the
+/// tasks, and would hide a crash loop.
+///
+/// A task has proven itself when it has run for the `monitor` time of updates. That is required in two cases:
+/// a task has failed since the service woke, or the service has not slept since its last change.
 pub(crate) fn is_unproven(state: &State, service: &Service, now: Timestamp) -> bool {
     let is_young = |task: &Task| {
         task.status
@@ -190,6 +206,7 @@ pub fn explain_missing_node(state: &State, service: &Service) -> Option<String> 
     if let Some(reason) = find_lasting_obstacle(state, service) {
         return Some(format!("it finds no node: {reason}"));
     }
+    // `service.waits` has the template versions whose tasks wait for another service.
     let awaited = list_needed_sleepers(state, service).into_iter().filter(|other| {
         !service.waits.is_empty()
             && other.name.stack == service.name.stack
@@ -199,8 +216,8 @@ pub fn explain_missing_node(state: &State, service: &Service) -> Option<String> 
     obstacles.next().map(|(other, reason)| format!("it needs {}, which finds no node: {reason}", other.name))
 }
 
-/// Returns the reason why a task of a service has no node, unless an earlier task is about to release the
-/// room.
+/// Returns the stored reason why a task of a service has no node. Returns `None` if the task only waits for
+/// another service, or if a stopping task of the service is about to release its capacity.
 fn find_lasting_obstacle<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
     let is_stopping = |task: &Task| {
         let node = task.node.and_then(|node| state.node(node));

@@ -31,6 +31,14 @@ pub(super) struct Need {
     pub(super) doubt: Option<ScalingObstacle>,
 }
 
+/// Resources that the running tasks of a service use together.
+struct TotalLoad {
+    used: TaskLoad,
+    /// False if the real load may be higher: a task has not been measured, or none runs although the service
+    /// is awake.
+    is_complete: bool,
+}
+
 /// Returns what a service needs. It is more than the service has only if the load exceeds the tolerance.
 pub(super) fn find_need(
     state: &State,
@@ -41,11 +49,12 @@ pub(super) fn find_need(
     now: Timestamp,
 ) -> Need {
     let replicas = count_replicas(&service.spec);
-    let (used, has_all_tasks) = sum_tasks(state, service, policy, loads, now);
-    let route = loads.traffic.get(&service.id);
-    let traffic = route.copied().unwrap_or_default();
-    // Each entry has the measured load, the target for one task, and the format of both. The highest need
-    // wins.
+    let TotalLoad { used, is_complete: has_all_tasks } = sum_tasks(state, service, policy, loads, now);
+    // `loads.traffic` has an entry for each scaled service that an HTTP route leads to.
+    let has_route = loads.traffic.contains_key(&service.id);
+    let traffic = loads.traffic.get(&service.id).copied().unwrap_or_default();
+    // Each entry has the measured load, the target for one task (0 for none), and the format of both. The
+    // highest need wins.
     let targets: [(u64, u64, Format); 3] = [
         (used.nano_cpus, policy.nano_cpus, describe_cpus),
         (used.memory, policy.memory, describe_memory),
@@ -58,19 +67,23 @@ pub(super) fn find_need(
             (count_tasks(load, target, replicas), reason)
         });
     let (mut tasks, mut reason) = by_targets.max_by_key(|(tasks, _)| *tasks).unwrap_or_default();
-    let lacks_route =
-        route.is_none() && (policy.milli_requests > 0 || (policy.min == 0 && !has_users(state, service)));
-    // Whether the last task stays does not depend on the load, but on whether anything needs the service.
+    // A service with `min: 0` sleeps without any task while it is idle. Whether its last task stays does not
+    // depend on the load, but on `wake_reason`: whether anything needs the service.
     if policy.min == 0 && tasks <= 1 {
         tasks = u32::from(wake_reason.is_some());
-        // The figures explain best why several tasks become one.
+        // The wake reason explains a wake-up. When several tasks become one, the figures of the load explain
+        // it better, if there are any. The figures explain best why several tasks become one.
         if let Some(wake_reason) = wake_reason
             && (replicas == 0 || reason.is_empty())
         {
             reason = wake_reason.to_string();
         }
     }
-    let counts_requests = route.is_some() && (policy.milli_requests > 0 || policy.min == 0);
+    // A service needs a route if its target counts requests, or if it can sleep and no other service would
+    // wake it.
+    let lacks_route =
+        !has_route && (policy.milli_requests > 0 || (policy.min == 0 && !has_users(state, service)));
+    let counts_requests = has_route && (policy.milli_requests > 0 || policy.min == 0);
     let doubt = if lacks_route {
         Some(ScalingObstacle::NoRoute)
     } else if counts_requests && !loads.has_all_traffic {
@@ -101,20 +114,20 @@ fn describe_requests(milli_requests: u64) -> String {
     format!("{} requests per second", round(milli_requests, 1) as f64 / 1000.0)
 }
 
-/// Rounds a number to a multiple of `unit`, and to three digits.
+/// Rounds a number to a multiple of `unit`, and to three significant digits: 12,345 becomes 12,300.
 fn round(number: u64, unit: u64) -> u64 {
     let step = unit.max(10_u64.pow(number.checked_ilog10().unwrap_or(0).saturating_sub(2)));
     number.saturating_add(step / 2) / step * step
 }
 
-/// Returns what the running tasks use together, and whether this is the whole load.
+/// Adds up what the running tasks of a service use.
 fn sum_tasks(
     state: &State,
     service: &Service,
     policy: &ScalePolicy,
     loads: &Loads,
     now: Timestamp,
-) -> (TaskLoad, bool) {
+) -> TotalLoad {
     let mut sum = TaskLoad::default();
     let mut is_complete = true;
     let mut has_task = false;
@@ -136,6 +149,7 @@ fn sum_tasks(
         *of_slot = load.memory.max(*of_slot);
     }
     sum.memory = memory.into_values().fold(0, u64::saturating_add);
-    // Tasks that fail use nothing, whatever the load is.
-    (sum, is_complete && (has_task || service.spec.is_asleep()))
+    // Tasks that keep failing use nothing, whatever the load is. So without a running task, the load is
+    // unknown.
+    TotalLoad { used: sum, is_complete: is_complete && (has_task || service.spec.is_asleep()) }
 }

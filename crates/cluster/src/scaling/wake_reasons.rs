@@ -39,26 +39,29 @@ impl fmt::Display for WakeReason {
     }
 }
 
-/// Returns what needs a service now. `user` describes another service that does.
+/// Returns the first reason for which a service needs a task now. `needed_by` is set if another service needs
+/// it, and describes that service.
 pub(super) fn find_wake_reason(
     state: &State,
     service: &Service,
     loads: &Loads,
-    user: Option<String>,
+    needed_by: Option<String>,
 ) -> Option<WakeReason> {
     let traffic = loads.traffic.get(&service.id).copied().unwrap_or_default();
     let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
     let is_starting =
         !service.spec.is_asleep() && states.max().is_some_and(|furthest| furthest < TaskState::Running);
-    user.map(WakeReason::Service)
+    needed_by
+        .map(WakeReason::Service)
         .or_else(|| loads.leases.get(&service.id).copied().map(WakeReason::Lease))
         .or_else(|| (!has_usable_node(state, service)).then_some(WakeReason::NoNode))
         .or_else(|| (traffic.milli_requests > 0 || traffic.open > 0).then_some(WakeReason::Request))
         .or_else(|| is_starting.then_some(WakeReason::Start))
 }
 
-/// Tells users why a service is awake. The text stays the same between the requests of a cooldown, because
-/// each change is stored.
+/// Tells users why a service is awake. Each change of the text is written to the Raft log, so recent requests
+/// take precedence over the short-lived reasons `Request` and `Start`. The text then stays the same between
+/// requests.
 pub(super) fn describe_wakefulness(
     service: &Service,
     wake_reason: Option<&WakeReason>,

@@ -2,8 +2,11 @@
 //! and end one after the other. If another task took their capacity meanwhile, they would have stopped in
 //! vain.
 //!
-//! A claim adds a task to the load of a node in the view, beside the tasks that still have to leave. So no
-//! other task gets the capacity, neither now nor by a later claim.
+//! A *claim* adds a task to the load of a node in the scheduler's view, beside the tasks that still have to
+//! leave. So no other task gets the capacity, neither now nor by a later claim.
+//!
+//! A *group* is the tasks of one service and template version that have no node. A *position* is the index of
+//! a node in the view.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
@@ -21,13 +24,14 @@ use std::collections::BTreeSet;
 pub(super) struct Claims {
     /// Tasks that will stop because of these decisions.
     pub(super) leaving: BTreeSet<TaskId>,
-    /// Tasks whose capacity is for their own successors.
+    /// Tasks whose capacity is reserved for their own successors.
     pub(super) promised: BTreeSet<TaskId>,
-    /// Capacity of sleeping services that is part of the loads.
+    /// Capacity that is reserved for services that have scaled to zero, and has been added to the loads.
     pub(super) reserved_capacity: Vec<ReservedCapacity>,
 }
 
-/// Returns the load that the node at `position` has once the tasks have ended that are leaving it.
+/// Returns the load that the node at `position` will have when its leaving tasks have ended. Promised tasks
+/// stay in the load, because their successors take their place.
 pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad {
     let state = view.state();
     let entry = &view.entries()[position];
@@ -81,17 +85,23 @@ pub(super) fn hold_capacity(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
     }
     for group in groups {
         let claimed = list_claimed(group, view);
-        // The service that a task waits for may need the capacity.
+        // A group that waits for another service holds no capacity, because that service may need it.
         if !claimed.is_empty() && group.find_wait().is_none() {
-            claimed.into_iter().for_each(|(task, position)| claim(group, view, position, task));
+            for (task, position) in claimed {
+                claim(group, view, position, task);
+            }
         }
     }
+    // The tasks to place include successors of preempted tasks. The services that have preempted these keep
+    // their capacity even while their own tasks are restarted.
     let successors = groups
         .iter()
         .filter(|group| group.has_replacements)
         .flat_map(|group| group.tasks().take(MAX_PLACEMENTS));
     let preemptors: BTreeSet<ServiceId> = successors.filter_map(|task| state.find_preemptor(task)).collect();
-    preemptors.into_iter().for_each(|service| hold_capacity_for_restarts(view, service));
+    for service in preemptors {
+        hold_capacity_for_restarts(view, service);
+    }
 }
 
 /// Keeps the capacity of a service's tasks that have failed and will be restarted. Otherwise the tasks that
@@ -108,6 +118,7 @@ fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
         TaskState::Complete => template.restart.condition == RestartCondition::Any,
         _ => false,
     };
+    // Find the slots whose newest task has failed with the current template, and has no successor yet.
     let failed = state.slots_of(id).filter_map(|(_, tasks)| {
         let last = *tasks.last()?;
         let is_unreplaced = last.desired <= DesiredState::Running && !last.lost;
@@ -119,6 +130,8 @@ fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     if failed.is_empty() {
         return;
     }
+    // These tasks get no successor, for example because the restart policy has given up. They need no
+    // capacity.
     let given_up = find_unreplaced_tasks(state, service);
     for task in failed {
         let is_given_up = state.slot_tasks(id, task.slot).any(|other| given_up.contains(&other.id));
@@ -165,16 +178,17 @@ fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Ta
         .collect()
 }
 
-/// Returns whether a group continues tasks that may not be preempted. It then comes before all priorities.
-/// Otherwise an important task that waits would take the capacity of a database during its update.
+/// Returns whether a group is placed before all priorities. That is the case if it replaces tasks that are
+/// protected from preemption, such as those with data, and at least one of their nodes is still usable.
+/// Otherwise, a waiting task with a high priority would take the capacity of a database during its update.
 pub(super) fn precedes_all_priorities(group: &Group<'_>) -> bool {
     let state = group.state;
     let can_return = |task: &Task| {
         let node = state.find_last_placed(task).and_then(|previous| state.node(previous.node?));
         node.is_some_and(|node| node.status.state == NodeState::Ready && !node.must_release_tasks())
     };
-    let replaces_server = group.has_replacements && !group.service.spec.mode.is_job();
-    if !state.has_priorities() || !replaces_server {
+    let replaces_long_running_tasks = group.has_replacements && !group.service.spec.mode.is_job();
+    if !state.has_priorities() || !replaces_long_running_tasks {
         return false;
     }
     is_protected(state, group.service, group.template) && group.tasks().take(MAX_PLACEMENTS).any(can_return)

@@ -4,10 +4,13 @@
 //! the list, which is sorted by id. A load is borrowed from the state, and copied when it first changes.
 //!
 //! A node's load decides whether a task fits. For ranking nodes, the view can deviate from it (`expected`,
-//! `hidden`), so that tasks which wait for their dependencies end up on the nodes that the preview of their
-//! stack has shown.
+//! `hidden`), so that tasks which wait for their dependencies end up on the nodes that the plan of their
+//! stack has shown to the user.
 
-use super::{claims::Claims, fragmentation::Demand};
+use super::{
+    claims::Claims,
+    fragmentation::{Demand, DeviceFit},
+};
 use crate::{
     feasibility::{Candidate, Locations, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
@@ -24,8 +27,9 @@ pub(super) struct ClusterView<'a> {
     locations: Locations<'a>,
     /// Nodes on which each volume and network exists in the state.
     applied_locations: Locations<'a>,
-    /// Room that tasks without a node will get.
+    /// Capacity that is set aside for tasks without a node.
     pub(super) claims: Claims,
+    /// Device needs of the cluster's tasks, by which the fragmentation of devices is rated.
     demand: Arc<Demand>,
 }
 
@@ -42,7 +46,7 @@ pub(super) struct NodeEntry<'a> {
 }
 
 /// Tasks that started or completed while other tasks of their stack waited for their dependencies, with their
-/// templates. The nodes are ranked without these changes, so that the waiting tasks go where the preview of
+/// templates. The nodes are ranked without these changes, so that the waiting tasks go where the plan of
 /// the stack showed.
 #[derive(Default)]
 pub(super) struct ChangesWhileWaiting<'a> {
@@ -54,7 +58,9 @@ pub(super) struct ChangesWhileWaiting<'a> {
 
 impl NodeEntry<'_> {
     fn add_expected_task(&mut self, task: TaskId, service: ServiceId, template: &TaskTemplate) {
-        // The empty template reserves nothing. `expected` only counts for the rank of the node.
+        // The task is added with an empty template, so it counts for spreading but takes no capacity. Its
+        // reservations go to `expected`, which only counts for the rank of the node. The empty template
+        // reserves nothing. `expected` only counts for the rank of the node.
         self.load.to_mut().add_task(task, service, &TaskTemplate::default());
         add_reservation(&mut self.expected, template.resources.reservations);
     }
@@ -128,7 +134,7 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Rates how well a task fits the free devices of the node at `position`. Lower numbers are better.
-    pub(super) fn rate_device_fit(&self, position: usize, candidate: Candidate<'_>) -> [u64; 2] {
+    pub(super) fn rate_device_fit(&self, position: usize, candidate: Candidate<'_>) -> DeviceFit {
         self.demand.rate_node(&self.entries[position], candidate.template)
     }
 
@@ -150,6 +156,8 @@ impl<'a> ClusterView<'a> {
         };
         entry.load.to_mut().add_task(task, candidate.service, candidate.template);
         entry.load.to_mut().assign_devices(task, allocation.as_ref());
+        // The call records the task's volumes and networks on the node. Its result, the events of the
+        // placement, is dropped, because the state machine creates them again when it applies the placement.
         // This returns the events of the placement. The state machine creates them again when it applies the
         // placement.
         drop(self.locations.add_placement(candidate, entry.node.id));
@@ -239,9 +247,10 @@ impl<'a> ClusterView<'a> {
         check_feasibility(candidate, entry.node, &load, &self.applied_locations)
     }
 
-    /// Reserves the resources of `previous`, which runs `template`, for its successor. Until `previous` has
-    /// ended, its resources stay reserved. Afterwards at least the resources that the successor needs stay
-    /// reserved.
+    /// Reserves the resources of `previous`, which runs `template`, for its successor `task`.
+    ///
+    /// The two tasks never run together, so the node's load becomes the maximum of the load with `previous`
+    /// and the load with `task`, and not their sum.
     pub(super) fn reserve_for_successor(
         &mut self,
         position: usize,

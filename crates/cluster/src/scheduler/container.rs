@@ -34,11 +34,13 @@ pub fn choose_container_node(
     // Load of the nodes without tasks.
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(&with_run, &empty_load);
-    // A container is never preempted, so it must not take the room that was made for an important task.
+    // A run is never preempted, so it must not take the capacity that a preemption has freed for an important
+    // task. A container is never preempted, so it must not take the room that was made for an important task.
     if state.has_priorities() {
         let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
         claims::hold_capacity(&mut view, &waiting.collect::<Vec<_>>());
     }
+    // Nor may it take the capacity that a service which has scaled to zero needs to wake.
     sleepers::reserve_all_capacity(&mut view);
     let candidate = group.first_candidate().ok_or_else(no_node)?;
     let is_suitable =
@@ -63,10 +65,13 @@ fn find_neighbours(state: &State, (key, value): (&str, &str)) -> Vec<NodeId> {
         let labels = [&spec.labels, &spec.template.container.labels];
         labels.iter().any(|labels| labels.get(key).is_some_and(|other| other == value))
     };
-    // Users of a node may have a project with the same name.
-    let is_local = |service: &Service| creating_node(&service.name.service).is_some();
-    let containers =
-        state.services_of(RUN_STACK).filter(|service| service.is_standalone() && !is_local(service));
+    // Containers that were created at the Docker socket of a node are ignored, because the users of that node
+    // may have an unrelated project with the same name.
+    let is_from_node_socket = |service: &Service| creating_node(&service.name.service).is_some();
+    // Each standalone container is stored as a service of `RUN_STACK`.
+    let containers = state
+        .services_of(RUN_STACK)
+        .filter(|service| service.is_standalone() && !is_from_node_socket(service));
     for service in containers.filter(|service| has_label(&service.spec)) {
         for node in state.tasks_of(service.id).filter_map(|task| task.node) {
             *counts.entry(node).or_default() += 1;

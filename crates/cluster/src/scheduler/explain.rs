@@ -60,7 +60,9 @@ pub fn check_successor_placement(state: &State, previous: &Task) -> Result<(), A
 pub fn explain_shared_nodes(state: &State, service: &Service) -> Option<String> {
     let tasks = state.tasks_of(service.id).filter(|task| task.is_wanted());
     let mut task_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    tasks.filter_map(|task| task.node).for_each(|node| *task_counts.entry(node).or_default() += 1);
+    for node in tasks.filter_map(|task| task.node) {
+        *task_counts.entry(node).or_default() += 1;
+    }
     let max_count = task_counts.values().max().copied().filter(|max_count| *max_count > 1)?;
     let template = service.templates.get(&service.template_version)?;
     // Slot 1 stands for all slots of the service.
@@ -108,17 +110,20 @@ pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEl
     };
     let mut reasons = Vec::new();
     for node in state.nodes() {
-        // `None` ends the function: this node can get a task.
-        reasons.push(check_eligibility(state, candidate(node.id), node).err()?);
+        // If any node can get a task, there is nothing to explain.
+        let Err(reason) = check_eligibility(state, candidate(node.id), node) else { return None };
+        reasons.push(reason);
     }
-    // If every node has a permanent reason, only these are shown: they are more useful than that a node is
-    // not ready.
+    // Permanent reasons are the placement rules, and that a node may not run a task with the cluster's
+    // socket. If every node has such a reason, only these are shown, because they are more useful than "not
+    // ready".
     let permanent = state.nodes().filter_map(|node| {
         let candidate = candidate(node.id);
         check_placement_rules(candidate, node).and_then(|()| state.check_socket_node(candidate, node)).err()
     });
     let permanent: Vec<Reason> = permanent.collect();
     let nodes = reasons.len();
+    // A cluster without nodes counts as temporary too, because a node may join.
     let is_temporary = permanent.len() < reasons.len() || reasons.is_empty();
     let reason = format_reasons(if is_temporary { reasons } else { permanent }.into_iter(), nodes);
     Some(NoEligibleNode { reason, is_temporary })
@@ -131,7 +136,8 @@ fn format_reasons(reasons: impl Iterator<Item = Reason>, nodes: usize) -> Arc<st
         return "the cluster has no nodes yet".into();
     }
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
-    // The nodes that lack the directory of a bind mount share one reason, which names the first of them.
+    // `Reason::Directory` names the node that lacks the directory of a bind mount. The names are taken out,
+    // so that equal reasons of different nodes are counted together. The first few names are put back below.
     let mut without_directory: Vec<String> = Vec::new();
     for mut reason in reasons {
         if let Reason::Directory(directory) = &mut reason {

@@ -48,6 +48,16 @@ struct Need {
     reservation: Reservation,
 }
 
+/// How well a task fits the devices of a node. Lower numbers are better, and `loss` counts first.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DeviceFit {
+    /// Use of the node's devices that an average future task loses by the placement, in steps of `LOSS_STEP`.
+    pub(super) loss: u64,
+    /// Thousandths that remain free of the devices that the task accepts. With this, a task prefers the node
+    /// whose devices are fullest.
+    pub(super) left: u64,
+}
+
 /// Devices, CPUs and memory that are left on a node.
 struct FreeCapacity {
     /// Thousandths of each device.
@@ -95,16 +105,14 @@ impl Demand {
         self.tasks += tasks;
     }
 
-    /// Rates a node that can run a task of `template`. Lower numbers are better, and the first one counts
-    /// most: what the expected tasks lose. The second one lets a task with devices prefer the node that has
-    /// least of them left.
-    pub(super) fn rate_node(&self, entry: &NodeEntry<'_>, template: &TaskTemplate) -> [u64; 2] {
+    /// Rates a node that can run a task of `template`.
+    pub(super) fn rate_node(&self, entry: &NodeEntry<'_>, template: &TaskTemplate) -> DeviceFit {
         let node = entry.node;
         let machine = &entry.node.description;
         let requests = &template.container.devices.requests;
         let takes_nothing = requests.is_empty() && template.resources.reservations == Reservation::default();
         if self.tasks == 0 || machine.devices.is_empty() || takes_nothing {
-            return [0, 0];
+            return DeviceFit::default();
         }
         let capacity = Reservation { nano_cpus: machine.nano_cpus, memory: machine.memory };
         let before = FreeCapacity {
@@ -137,16 +145,22 @@ impl Demand {
                 loss = loss.saturating_add(lost.saturating_mul(need.tasks));
             }
         }
-        // The loss is averaged over the tasks of the demand, and rounded to steps.
+        let average_loss = loss / self.tasks;
         let left = requests.iter().flat_map(list_accepted).map(|device| after.parts[device]);
-        [(loss / self.tasks + LOSS_STEP / 2) / LOSS_STEP, left.fold(0, u64::saturating_add)]
+        DeviceFit {
+            // Rounded to the nearest step.
+            loss: (average_loss + LOSS_STEP / 2) / LOSS_STEP,
+            left: left.fold(0, u64::saturating_add),
+        }
     }
 }
 
 impl Need {
     /// Returns how useful the `accepted` devices of a node are for tasks with this need, in thousandths of a
-    /// device. It is the sum of two measures: the free parts that the next such task could choose from, and
-    /// how much of them the node's CPUs and memory would let such tasks take.
+    /// device. It is 0 if no such task fits. Otherwise, it is the sum of two measures:
+    ///
+    /// 1. the free parts of the devices that are large enough for such a task
+    /// 2. as much of these parts as such tasks could take before the node's CPUs or memory run out
     fn measure_use(&self, capacity: &FreeCapacity, accepted: &[usize]) -> u64 {
         let left = capacity.resources;
         let wanted = self.reservation;
@@ -159,9 +173,12 @@ impl Need {
         if devices < count {
             return 0;
         }
+        // A resource suffices for `left / wanted` tasks, each of which takes `count * share` thousandths. A
+        // resource that the tasks do not reserve sets no limit.
         let limit = |left: u64, wanted: u64| left.saturating_mul(count * self.share).checked_div(wanted);
         let limits = [limit(left.nano_cpus, wanted.nano_cpus), limit(left.memory, wanted.memory)];
-        free + limits.into_iter().flatten().fold(free, u64::min)
+        let reachable = limits.into_iter().flatten().fold(free, u64::min);
+        free + reachable
     }
 }
 

@@ -3,9 +3,10 @@
 //! `place_tasks` is the entry point. Unless the group waits for another service, each task gets the first of:
 //!
 //! 1. the capacity that an earlier preemption has freed for it (`claims`)
-//! 2. the node of its slot's previous task, if that task may have written to a path of the project
+//! 2. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
+//!    project
 //! 3. the best suitable node (`node_queue`)
-//! 4. capacity that is reserved for a sleeping service with a lower priority (`sleepers`)
+//! 4. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
 //!
 //! A task that is left over gets no node in this call. If it would fit in place of the previous task of its
 //! slot, that task is stopped. Otherwise, tasks with a lower priority are preempted if that helps.
@@ -34,8 +35,8 @@ use std::{
 /// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is
 /// avoided.
 const MAX_FAILURES: usize = 5;
-/// Number of failures that one before the program's start counts as. Its cause is more often the node, and
-/// `wharf apply` gives up after three attempts, so the third one has to go to another node.
+/// Weight of a failure that happens before the program starts. Such a failure is more often caused by the
+/// node. `wharf apply` gives up after three attempts, so two such failures must be enough to avoid the node.
 const EARLY_FAILURE_WEIGHT: usize = 3;
 /// Time in which failures count.
 const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
@@ -81,98 +82,116 @@ impl<'a> Group<'a> {
         Some(group)
     }
 
-    /// Places the tasks.
+    /// Places the tasks, as the module comment describes, and adds the results to `decisions`.
     pub(super) fn place_tasks(&self, view: &mut ClusterView<'_>, decisions: &mut Decisions) -> GroupResult {
         if let Some(reason) = self.find_wait() {
             let waiting: Vec<&Task> = self.tasks().collect();
+            // Earlier feature levels cannot store that tasks only wait.
             let is_wait = self.state.level() >= Level::SIXTH;
             let unplaced = self.describe_unplaced(&waiting, reason.into());
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;
         }
+        // If the service wakes from zero tasks, it may use the capacity that was reserved for that.
         let own_capacity =
             sleepers::release_capacity(view, |reserved| reserved.service.id == self.service.id);
-        let mut unplaced_tasks: Vec<&Task> = Vec::new();
-        let avoided = self.find_avoided_nodes();
-        // Previous tasks stop soon, so they do not count when their successors are spread.
-        if self.has_replacements {
-            self.tasks()
-                .take(MAX_PLACEMENTS)
-                .flat_map(|task| self.previous_tasks(task))
-                .for_each(|task| view.mark_stopping(task));
-        }
-        let is_bound_by_slot = self.is_bound_by_slot(view);
-        let mut queue: Option<NodeQueue<'_>> = None;
-        // Resources that a previous task has released are for its successor. If a slot that was empty before
-        // took them, the update would wait for ever.
-        let mut successors: Vec<&Task> = Vec::new();
-        if self.has_replacements {
-            successors.extend(
-                self.tasks().take(MAX_PLACEMENTS).filter(|task| self.state.has_yielding_predecessor(task)),
-            );
-        }
-        let others =
-            self.tasks().filter(|task| successors.binary_search_by_key(&task.id, |other| other.id).is_err());
-        let placed_by_claim = claims::take_claimed_capacity(self, view, decisions);
-        let must_take_turns = neighbours::must_take_turns(self);
-        for task in
-            successors.iter().copied().chain(others).filter(|task| !placed_by_claim.contains(&task.id))
-        {
-            if decisions.placed.len() >= MAX_PLACEMENTS {
-                return GroupResult::LimitReached;
-            }
-            let candidate = self.candidate(task.slot);
-            let previous_node = self.find_node_of_copies(task).filter(|node| !avoided.contains(node));
-            if let Some(node) = previous_node.and_then(|node| view.place_task_on(node, task.id, candidate)) {
-                decisions.placed.push((task.id, node));
-                if must_take_turns {
-                    break;
-                }
-                continue;
-            }
-            let node = match task.slot {
-                Slot::Node(node) => view.place_task_on(node, task.id, candidate),
-                // Each task needs its own queue, because its possible nodes depend on the slot.
-                Slot::Replica(_) if is_bound_by_slot => {
-                    NodeQueue::new(view, candidate, &avoided).place_task(view, task.id)
-                }
-                Slot::Replica(_) => queue
-                    .get_or_insert_with(|| NodeQueue::new(view, candidate, &avoided))
-                    .place_task(view, task.id),
-            };
-            match node {
-                Some(node) => decisions.placed.push((task.id, node)),
-                None => unplaced_tasks.push(task),
-            }
-            // The scheduler runs again after each placement.
-            if must_take_turns && node.is_some() {
-                break;
-            }
-        }
+        let Some(mut unplaced_tasks) = self.place_on_free_capacity(view, decisions) else {
+            return GroupResult::LimitReached;
+        };
         let borrowed_capacity =
             sleepers::take_capacity_by_priority(self, view, &mut unplaced_tasks, decisions);
         if unplaced_tasks.is_empty() {
             sleepers::reserve_capacity(view, borrowed_capacity);
             return GroupResult::Placed;
         }
-        let reason = self.stop_previous_tasks(view, &unplaced_tasks, decisions);
+        let reason = self.free_capacity(view, &unplaced_tasks, decisions);
         sleepers::reserve_capacity(view, [own_capacity, borrowed_capacity].concat());
         decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, reason));
         GroupResult::Unplaced
     }
 
-    /// Returns the last node of a task's slot, if the task mounts a path of the project that is not tied to a
-    /// node yet. The previous task may write to its copy of the path until it ends, and its node reports that
-    /// only afterwards.
-    fn find_node_of_copies(&self, task: &Task) -> Option<NodeId> {
+    /// Does steps 1 to 3 of the module comment. Returns the tasks that have found no node, or `None` if the
+    /// limit of placements was reached.
+    fn place_on_free_capacity(
+        &self,
+        view: &mut ClusterView<'_>,
+        decisions: &mut Decisions,
+    ) -> Option<Vec<&Task>> {
+        let avoided = self.find_avoided_nodes();
+        // Successors whose previous task was stopped for them, by id. They are placed first. Otherwise, the
+        // task of a new slot could take the released resources, and the update would wait for ever.
+        let mut successors: Vec<&Task> = Vec::new();
+        if self.has_replacements {
+            for task in self.tasks().take(MAX_PLACEMENTS) {
+                // Previous tasks stop soon, so they do not count when their successors are spread.
+                for previous in self.previous_tasks(task) {
+                    view.mark_stopping(previous);
+                }
+                if self.state.has_yielding_predecessor(task) {
+                    successors.push(task);
+                }
+            }
+        }
+        let others =
+            self.tasks().filter(|task| successors.binary_search_by_key(&task.id, |other| other.id).is_err());
+        let is_bound_by_slot = self.is_bound_by_slot(view);
+        let placed_by_claim = claims::take_claimed_capacity(self, view, decisions);
+        let must_take_turns = neighbours::must_take_turns(self);
+        let mut shared_queue: Option<NodeQueue<'_>> = None;
+        let mut unplaced_tasks = Vec::new();
+        for task in
+            successors.iter().copied().chain(others).filter(|task| !placed_by_claim.contains(&task.id))
+        {
+            if decisions.placed.len() >= MAX_PLACEMENTS {
+                return None;
+            }
+            let candidate = self.candidate(task.slot);
+            let previous_node =
+                self.find_node_with_possible_writes(task).filter(|node| !avoided.contains(node));
+            let mut node = previous_node.and_then(|node| view.place_task_on(node, task.id, candidate));
+            if node.is_none() {
+                node = match task.slot {
+                    Slot::Node(node) => view.place_task_on(node, task.id, candidate),
+                    // Each task needs its own queue, because its possible nodes depend on the slot.
+                    Slot::Replica(_) if is_bound_by_slot => {
+                        NodeQueue::new(view, candidate, &avoided).place_task(view, task.id)
+                    }
+                    Slot::Replica(_) => shared_queue
+                        .get_or_insert_with(|| NodeQueue::new(view, candidate, &avoided))
+                        .place_task(view, task.id),
+                };
+            }
+            let Some(node) = node else {
+                unplaced_tasks.push(task);
+                continue;
+            };
+            decisions.placed.push((task.id, node));
+            // A service that must be far from this one has no node yet, and gets its turn now. The remaining
+            // tasks follow when the scheduler runs again, which it does after each placement.
+            if must_take_turns {
+                break;
+            }
+        }
+        Some(unplaced_tasks)
+    }
+
+    /// Returns the last node of a task's slot, if a previous task may have left unreported data there.
+    ///
+    /// Each node has its own copy of a writable path of the Compose project. The path binds tasks to a node
+    /// once that node has reported a write, but a node may report it only after the task has ended. Until
+    /// then, the path counts as *unwritten*, and the successor prefers the same node.
+    fn find_node_with_possible_writes(&self, task: &Task) -> Option<NodeId> {
         let mut volumes =
             self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
-        volumes.find(|volume| volume.is_unwritten_directory())?;
+        if !volumes.any(|volume| volume.is_unwritten_directory()) {
+            return None;
+        }
         let earlier = self.state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
         earlier.filter_map(|other| other.node).last()
     }
 
-    /// Returns whether the suitable nodes of a task depend on its slot.
+    /// Returns whether the suitable nodes of a task depend on its slot: each slot has its own volumes or
+    /// bind-mounted directories, or shares namespaces with the same slot of another service.
     pub(super) fn is_bound_by_slot(&self, view: &ClusterView<'_>) -> bool {
         self.template.container.is_bound_by_slot()
             || self.state.has_directories(&self.service.name)
@@ -194,10 +213,12 @@ impl<'a> Group<'a> {
         tasks.map(count).filter(|nodes| *nodes > 0).min().unwrap_or(0)
     }
 
-    /// Takes the resources for the waiting tasks in `view`, without a decision. Returns false if a task finds
-    /// no node.
+    /// Reserves resources in `view` for tasks that wait for another service, without placing them. Returns
+    /// false if a task finds no node.
     pub(super) fn reserve_nodes(&self, view: &mut ClusterView<'_>) -> bool {
-        // Other tasks would be placed beside an owner of namespaces that has no node.
+        // If other services use this service's namespaces, nothing is reserved. Their tasks would otherwise
+        // be placed beside a task that only appears to have a node. Other tasks would be placed beside an
+        // owner of namespaces that has no node.
         if view.has_namespace_users(self.service.id) {
             return true;
         }
@@ -235,12 +256,14 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the tasks of the stack that started or completed while this group waited for its dependencies.
-    /// The scheduler ranks the nodes without them, so that the group goes where the preview of the stack
+    /// The scheduler ranks the nodes without them, so that the group goes where the plan of the stack
     /// showed.
     pub(super) fn find_changes_while_waiting(&self) -> ChangesWhileWaiting<'a> {
         let mut changes = ChangesWhileWaiting::default();
         let Some(last) = self.tasks().max_by_key(|task| task.id) else { return changes };
-        // Only the first tasks of a service wait. Affinities are about the tasks that nodes really have.
+        // Only the first tasks of a service with `depends_on` wait. A service with affinities is excepted,
+        // because affinities are about the tasks that nodes really have. Only the first tasks of a service
+        // wait. Affinities are about the tasks that nodes really have.
         if self.has_replacements
             || self.service.spec.depends_on.is_empty()
             || self.state.has_affinities(self.service)
@@ -260,10 +283,11 @@ impl<'a> Group<'a> {
         changes
     }
 
-    /// Stops the previous task of a slot if its new task has no node and lacks only the resources of the
-    /// previous one. The other tasks preempt less important ones if they can. Returns the reason why tasks
-    /// have no node yet.
-    fn stop_previous_tasks(
+    /// Frees capacity for tasks that have found no node, and returns the reason why they have none yet.
+    ///
+    /// If a task lacks only the resources of the previous task of its slot, that task is stopped. The other
+    /// tasks preempt less important tasks if they can.
+    fn free_capacity(
         &self,
         view: &mut ClusterView<'_>,
         unplaced_tasks: &[&Task],
@@ -271,7 +295,9 @@ impl<'a> Group<'a> {
     ) -> Arc<str> {
         let mut blocked: Vec<&Task> = Vec::new();
         for task in unplaced_tasks {
-            let previous = self.previous_tasks(task).find(|previous| self.can_replace(view, previous, task));
+            let previous = self
+                .previous_tasks(task)
+                .find(|previous| self.try_reserve_for_successor(view, previous, task));
             match previous {
                 Some(previous) => {
                     if previous.is_wanted() {
@@ -294,7 +320,7 @@ impl<'a> Group<'a> {
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,
     /// reserves these resources for `task`.
-    fn can_replace(&self, view: &mut ClusterView<'_>, previous: &Task, task: &Task) -> bool {
+    fn try_reserve_for_successor(&self, view: &mut ClusterView<'_>, previous: &Task, task: &Task) -> bool {
         let position = previous.node.and_then(|node| view.find(node));
         let (Some(position), Some(template)) = (position, self.state.template_of(previous)) else {
             return false;
@@ -315,7 +341,8 @@ impl<'a> Group<'a> {
     pub(super) fn must_continue(&self, view: &ClusterView<'_>, position: usize, previous: &Task) -> bool {
         let Some(template) = self.state.template_of(previous) else { return true };
         // The previous task continues while the service's rollout is paused, and if its successor has to
-        // start first.
+        // start first. If the two can never run together, it stops even so, but not for a canary, an update
+        // that has yet to be promoted.
         let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
         self.service.is_paused()
             || (starts_first
@@ -357,7 +384,8 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns why the tasks wait for another service.
+    /// Returns why the tasks wait for another service: a condition of `depends_on`, a service that has to
+    /// wake from zero tasks, or a service that they must be near.
     pub(super) fn find_wait(&self) -> Option<String> {
         self.find_unmet_dependency()
             .or_else(|| sleep::find_wait(self.state, self.service))
@@ -385,8 +413,8 @@ impl<'a> Group<'a> {
         self.tasks().next().map(|task| self.candidate(task.slot))
     }
 
-    /// Returns the tasks of the group, except those whose predecessor was lost with its node and is back now.
-    /// An orchestrator first chooses one of the two.
+    /// Returns the tasks of the group, by id. A task is left out if its predecessor was lost with a node that
+    /// is back now, because the orchestrator first has to choose which of the two keeps the slot.
     pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
         let unplaced = self.state.unplaced_tasks_of(self.service.id, self.version).map(|task| &**task);
         unplaced.filter(|task| !self.state.has_returned_predecessor(task))

@@ -13,10 +13,13 @@ use crate::{
 /// What a service prefers about the tasks of another service on its node.
 #[derive(Clone, Copy)]
 enum Preference {
+    /// The node has a task of the other service.
     Present,
+    /// The node has no task of the other service.
     Absent,
-    /// The other service wants to be near this one, and has no such neighbour on the node yet. A task then
-    /// returns to the node of the tasks that follow it, but not all tasks go there.
+    /// The node has a task of the other service, and none of this service yet. It applies if the other
+    /// service wants to be near this one. So one task joins the tasks that follow this service, but not all
+    /// tasks go to that node.
     PresentAlone,
 }
 
@@ -61,7 +64,7 @@ impl Neighbours {
     }
 }
 
-/// Returns why a group waits for a service that it must be near.
+/// Returns why a group, the unplaced tasks of one template version, waits for a service that it must be near.
 pub(super) fn find_wait(group: &Group<'_>) -> Option<String> {
     let rules = group.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     let mut others = rules.filter_map(|rule| group.state.find_neighbour(group.service, rule));
@@ -81,6 +84,7 @@ pub(super) fn must_take_turns(group: &Group<'_>) -> bool {
     has_rival && !state.has_placed_task(service)
 }
 
+/// Returns whether a service has tasks that wait for a node, and no task that has one.
 fn awaits_first_node(state: &State, service: &Service) -> bool {
     let has_unplaced = |version: &u64| state.unplaced_tasks_of(service.id, *version).next().is_some();
     service.templates.keys().any(has_unplaced) && !state.has_placed_task(service)

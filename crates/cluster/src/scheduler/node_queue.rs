@@ -156,8 +156,13 @@ impl Branch {
     /// `None` because it cannot run another task. `placed_tasks` is the number of tasks that the node got.
     fn reinsert(&mut self, position: usize, new_rank: Option<Rank>, placed_tasks: u64) {
         match self {
-            Branch::Leaf(nodes) => nodes.extend(new_rank.map(|rank| Reverse((rank, position)))),
+            Branch::Leaf(nodes) => {
+                if let Some(rank) = new_rank {
+                    nodes.push(Reverse((rank, position)));
+                }
+            }
             Branch::Inner { branches, order } => {
+                // `pop` has taken the node from the first branch, and has left that branch on top of `order`.
                 let Some(Reverse((tasks, first))) = order.pop() else { return };
                 branches[first].reinsert(position, new_rank, placed_tasks);
                 if !branches[first].is_empty() {

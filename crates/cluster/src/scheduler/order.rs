@@ -37,36 +37,54 @@ struct Attempt<'a, 'g> {
     results: Vec<(&'g Group<'a>, GroupResult)>,
 }
 
-/// Places the tasks of `groups` on the nodes of `view`.
+/// What the first attempt has shown about a group.
+struct RatedGroup<'a, 'g> {
+    group: &'g Group<'a>,
+    first_result: GroupResult,
+    /// Number of suitable nodes before any placement.
+    suitable_nodes: usize,
+}
+
+/// Places the tasks of `groups` on the nodes of `view`, with the attempts that the module comment lists.
 pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> Decisions {
     let mut first = Attempt::run(view, groups.iter(), WaitingTasks::Rank);
+    // Another order can only help if one group has taken the nodes of another.
     if first.decisions.placed.is_empty() || first.results.len() < 2 || !first.has_starved_group(view) {
         return first.decisions;
     }
-    let mut counted: Vec<_> = first
+    let mut rated: Vec<_> = first
         .results
         .iter()
-        .map(|(group, result)| (*group, *result, group.count_suitable_nodes(view)))
+        .map(|&(group, first_result)| RatedGroup {
+            group,
+            first_result,
+            suitable_nodes: group.count_suitable_nodes(view),
+        })
         .collect();
-    // A successor without a node may need resources that its previous task is releasing, so it stays in
-    // front.
-    counted.sort_by_key(|(group, result, nodes)| {
-        (Reverse(group.precedence), !(group.has_replacements && *result == GroupResult::Unplaced), *nodes)
+    // Second attempt. A successor that has found no node may need resources that its previous task is
+    // releasing, so it stays in front.
+    rated.sort_by_key(|rated| {
+        let is_unplaced_successor =
+            rated.group.has_replacements && rated.first_result == GroupResult::Unplaced;
+        (Reverse(rated.group.precedence), Reverse(is_unplaced_successor), rated.suitable_nodes)
     });
-    let mut best =
-        Attempt::run(view, counted.iter().map(|(group, ..)| *group), WaitingTasks::Reserve).decisions;
-    // A task that waits may never start, and a successor stands for a task that has run. So neither a
-    // reservation nor a new task may cost another task its node.
+    let mut best = Attempt::run(view, rated.iter().map(|rated| rated.group), WaitingTasks::Reserve).decisions;
     let placed: BTreeSet<TaskId> = best.placed.iter().map(|(task, _)| *task).collect();
-    if !first.decisions.placed.iter().all(|(task, _)| placed.contains(task)) {
-        counted.sort_by_key(|(group, _, nodes)| (Reverse(group.precedence), !group.has_replacements, *nodes));
-        best = Attempt::run(view, counted.iter().map(|(group, ..)| *group), WaitingTasks::Rank).decisions;
+    let has_lost_placement = first.decisions.placed.iter().any(|(task, _)| !placed.contains(task));
+    if has_lost_placement {
+        // Third attempt. A waiting task may never start, so its reservation must not cost another task its
+        // node. A successor continues a task that has run, so a new task must not cost it its node either.
+        rated.sort_by_key(|rated| {
+            (Reverse(rated.group.precedence), Reverse(rated.group.has_replacements), rated.suitable_nodes)
+        });
+        best = Attempt::run(view, rated.iter().map(|rated| rated.group), WaitingTasks::Rank).decisions;
     }
     best.is_incomplete |= first.decisions.is_incomplete;
     best
 }
 
 impl<'a, 'g> Attempt<'a, 'g> {
+    /// Places `groups` in their order, on a copy of `view`.
     fn run(
         view: &ClusterView<'a>,
         groups: impl Iterator<Item = &'g Group<'a>>,
@@ -76,7 +94,7 @@ impl<'a, 'g> Attempt<'a, 'g> {
         let mut decisions = Decisions::default();
         let mut results = Vec::new();
         for group in groups {
-            // Tasks that waited for other services (`depends_on`) go to the nodes that the preview of their
+            // Tasks that waited for other services (`depends_on`) go to the nodes that the plan of their
             // stack showed. So the nodes are ranked without the tasks that started or completed meanwhile.
             let changes = group.find_changes_while_waiting();
             view.hide_changes(&changes);
@@ -86,6 +104,7 @@ impl<'a, 'g> Attempt<'a, 'g> {
                     group.reserve_nodes(&mut view);
                 }
                 GroupResult::Waiting => group.add_expected_tasks(&mut view),
+                // The state still has a reason why these tasks had no node, which is obsolete now.
                 GroupResult::Placed if group.service.unplaced.contains_key(&group.version) => {
                     decisions.obsolete_reasons.push((group.service.id, group.version));
                 }

@@ -7,6 +7,9 @@
 //!
 //! Tasks that are stopping anyway count as gone. So a later call finds the same capacity again, and preempts
 //! nothing more.
+//!
+//! A *group* is the tasks of one service and template version that have no node. A *position* is the index of
+//! a node in the scheduler's view.
 
 use super::{
     Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
@@ -61,17 +64,24 @@ impl<'a> Search<'a> {
         Search { unexamined, plans: Vec::new() }
     }
 
+    /// Returns the cheapest plan among up to `MAX_COMPARED_NODES` nodes. The other plans are kept for the
+    /// next task.
     fn take_best(&mut self, plan_on_node: impl Fn(usize) -> Option<NodePlan<'a>>) -> Option<NodePlan<'a>> {
         loop {
             while self.plans.len() < MAX_COMPARED_NODES
                 && let Some(position) = self.unexamined.pop_front()
             {
-                self.plans.extend(plan_on_node(position));
+                if let Some(plan) = plan_on_node(position) {
+                    self.plans.push(plan);
+                }
             }
             let best = (0..self.plans.len()).min_by_key(|index| self.plans[*index].cost)?;
             let position = self.plans.swap_remove(best).position;
-            // The room was found for an earlier task, whose claim may have put a volume on another node.
+            // The plan may have been made for an earlier task, whose claim may have put a volume on another
+            // node since. So it is made again. The room was found for an earlier task, whose claim may have
+            // put a volume on another node.
             if let Some(plan) = plan_on_node(position) {
+                // The node may have capacity for the next task too.
                 self.unexamined.push_front(position);
                 return Some(plan);
             }
@@ -94,20 +104,23 @@ pub(super) fn preempt_for_group(
     let promising = list_promising_nodes(group, view);
     let mut shared = Search::new(promising.clone());
     let is_bound_by_slot = group.is_bound_by_slot(view);
+    // The closure returns true for a task that remains blocked.
     blocked.retain(|task| {
         if view.claims.leaving.len() >= MAX_PLACEMENTS || !preemptor.is_entitled(task) {
             return true;
         }
-        let find = |position: usize| plan_on_node(group, &preemptor, view, position, task);
+        let plan_at = |position: usize| plan_on_node(group, &preemptor, view, position, task);
         // A task stays with the node of its earlier preemption if that needs no further victim.
-        let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(find);
+        let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(plan_at);
         let plan = claimed.filter(|plan| plan.victims.is_empty()).or_else(|| match task.slot {
-            Slot::Node(node) => view.find(node).and_then(find),
-            Slot::Replica(_) if is_bound_by_slot => Search::new(promising.clone()).take_best(find),
-            // The tasks differ only on the nodes of their previous tasks, whose room they can have too.
+            Slot::Node(node) => view.find(node).and_then(plan_at),
+            // The possible nodes depend on the slot, so each task needs its own search.
+            Slot::Replica(_) if is_bound_by_slot => Search::new(promising.clone()).take_best(plan_at),
+            // The tasks share one search. Each task also tries the nodes of its previous tasks, whose
+            // capacity only this task can take over.
             Slot::Replica(_) => {
                 let own_nodes = group.previous_tasks(task).filter_map(|previous| view.find(previous.node?));
-                own_nodes.filter_map(find).chain(shared.take_best(find)).min_by_key(|plan| plan.cost)
+                own_nodes.filter_map(plan_at).chain(shared.take_best(plan_at)).min_by_key(|plan| plan.cost)
             }
         });
         match plan {
@@ -127,11 +140,17 @@ fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<u
     let mut nodes: Vec<(i32, usize)> = Vec::new();
     for (position, entry) in view.entries().iter().enumerate() {
         let services = entry.load.services().filter_map(|id| group.state.service(id));
-        // Inherited priorities can only be higher, so this misses no node.
+        // This is each service's own priority. A priority that it inherits from other services can only be
+        // higher, so no node with a possible victim is missed.
         let lowest = services.map(|service| service.priority()).min();
         let has_stopping_tasks = entry.load.count_all_wanted_tasks() < entry.load.tasks.len();
-        let promise = if has_stopping_tasks { Some(i32::MIN) } else { lowest };
-        nodes.extend(promise.filter(|promise| *promise < priority).map(|promise| (promise, position)));
+        // A stopping task frees its capacity at no cost, so it counts as the lowest possible priority.
+        let lowest = if has_stopping_tasks { Some(i32::MIN) } else { lowest };
+        if let Some(lowest) = lowest
+            && lowest < priority
+        {
+            nodes.push((lowest, position));
+        }
     }
     nodes.sort_unstable();
     nodes.into_iter().map(|(_, position)| position).collect()
@@ -160,6 +179,7 @@ fn plan_on_node<'a>(
     }
     let mut victims = Vec::new();
     if !fits(&load) {
+        // Tasks that are leaving already, or whose capacity is promised to their successors, free nothing.
         victims = preemptor.list_victims(entry.node.id);
         victims
             .retain(|victim| load.tasks.contains(&victim.id) && !view.claims.promised.contains(&victim.id));
@@ -171,12 +191,12 @@ fn plan_on_node<'a>(
         }
         spare_victims(state, &mut victims, load, fits);
     }
-    let values: Vec<VictimCost> = victims.iter().map(|victim| VictimCost::of(state, victim)).collect();
+    let victim_costs: Vec<VictimCost> = victims.iter().map(|victim| VictimCost::of(state, victim)).collect();
     let cost = PlanCost {
-        highest_victim_priority: values.iter().map(|value| value.priority).max(),
-        victims_with_data: values.iter().filter(|value| value.has_data).count(),
-        started_victims: values.iter().filter(|value| value.has_started).count(),
-        victims: values.len(),
+        highest_victim_priority: victim_costs.iter().map(|value| value.priority).max(),
+        victims_with_data: victim_costs.iter().filter(|value| value.has_data).count(),
+        started_victims: victim_costs.iter().filter(|value| value.has_started).count(),
+        victims: victim_costs.len(),
         missed_affinities: Neighbours::new(state, candidate).count_missed(&entry.load),
         own_tasks: entry.load.count_wanted_tasks(task.service),
         position,
@@ -223,6 +243,8 @@ fn spare_victims(
     if planted_bugs::is_active(Bug::VictimsNotSpared) {
         return;
     }
+    // Put the victims back, the most valuable first. A victim remains one only if the load no longer fits
+    // with it.
     victims.sort_by_cached_key(|victim| Reverse(VictimCost::of(state, victim)));
     victims.retain(|victim| {
         let Some(template) = state.template_of(victim) else { return true };
@@ -282,7 +304,8 @@ fn spare_earlier_victims(view: &mut ClusterView<'_>, position: usize, preemption
     preemption.victims.retain(|(id, _)| needed.contains(id));
 }
 
-/// Adds the effect of preemption to the reason why the tasks `blocked` have no node.
+/// Extends the reason why the tasks `blocked` have no node: they were preempted themselves, or their own
+/// preemption of others would not help.
 pub(super) fn add_to_reason(group: &Group<'_>, blocked: &[&Task], reason: Arc<str>) -> Arc<str> {
     let state = group.state;
     if !state.has_priorities() {

@@ -1,6 +1,6 @@
 //! Ranks the nodes that can run a task, by the service's placement strategy.
 
-use super::cluster_view::NodeEntry;
+use super::{cluster_view::NodeEntry, fragmentation::DeviceFit};
 use crate::{ids::ServiceId, model::Strategy};
 
 /// Rank of a node for a task of a service. The fields are compared in their order, and the lowest rank is the
@@ -20,17 +20,18 @@ pub(super) struct Rank {
 const MILLION: u64 = 1_000_000;
 
 /// Returns the criteria of a strategy for the node in `entry`, the most important first. Lower numbers are
-/// better. `device_fit` is 0 unless the cluster has tasks with devices.
+/// better. `device_fit` keeps devices such as GPUs from being fragmented, and is 0 unless the cluster has
+/// tasks with devices.
 pub(super) fn rate_by_strategy(
     strategy: Strategy,
     service: ServiceId,
     entry: &NodeEntry<'_>,
-    device_fit: [u64; 2],
+    device_fit: DeviceFit,
 ) -> [u64; 5] {
     let tasks = entry.load.count_all_wanted_tasks() as u64;
     let service_tasks = u64::from(entry.load.count_wanted_tasks(service));
     let reserved = find_reserved_part(entry);
-    let [device_loss, devices_left] = device_fit;
+    let DeviceFit { loss: device_loss, left: devices_left } = device_fit;
     match strategy {
         Strategy::Spread => [service_tasks, device_loss, devices_left, tasks, reserved],
         // The fullest node comes first, then the node with the most tasks. Both values are inverted, because

@@ -44,8 +44,10 @@ pub(super) fn release_capacity(
     released
 }
 
-/// Places tasks that have found no other node in the capacity of services that they could preempt if those
-/// were awake. Returns this capacity, which the caller keeps again after its search for victims.
+/// Places `unplaced` tasks in the capacity of sleeping services that they could preempt if those were awake.
+/// Removes the placed tasks from `unplaced`.
+///
+/// Returns the released reservations. `Group::place_tasks` restores them after its search for victims.
 pub(super) fn take_capacity_by_priority(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,
@@ -67,13 +69,15 @@ pub(super) fn take_capacity_by_priority(
         let node = released
             .iter()
             .find_map(|reserved| view.place_task_on(reserved.node, task.id, group.candidate(task.slot)));
-        decisions.placed.extend(node.map(|node| (task.id, node)));
+        if let Some(node) = node {
+            decisions.placed.push((task.id, node));
+        }
         node.is_none()
     });
     released
 }
 
-/// Adds to the reason why `task` has no node that it would fit into the capacity of sleeping services.
+/// Extends the reason why `task` has no node, if it would fit without the reservations of sleeping services.
 pub(super) fn add_to_reason(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,

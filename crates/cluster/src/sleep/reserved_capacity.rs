@@ -27,8 +27,8 @@ pub(crate) struct ReservedCapacity {
 }
 
 impl ReservedCapacity {
-    /// Returns the id of the future task in a load. No task has it, because one counter numbers services and
-    /// tasks.
+    /// Returns the id of the imaginary task. It is the service's id, which no real task has, because one
+    /// counter numbers services and tasks.
     fn task(&self) -> TaskId {
         TaskId(self.service.id.0)
     }
@@ -45,14 +45,15 @@ impl ReservedCapacity {
     }
 }
 
+/// Describes the task with which a service wakes, which is that of slot 1.
 fn create_candidate(service: &Service) -> Candidate<'_> {
     Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) }
 }
 
-/// Returns the capacity that services keep. Capacity that other tasks have taken already is not kept, because
-/// their successors need it.
+/// Returns the reservations of all services that can sleep and have no task on a node. If other tasks have
+/// taken the capacity already, nothing is reserved, because the successors of these tasks will need it.
 pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
-    let needs_room = |service: &Service| {
+    let reserves_resources = |service: &Service| {
         let template = &service.spec.template;
         template.resources.reservations != Reservation::default()
             || !template.container.devices.requests.is_empty()
@@ -61,12 +62,15 @@ pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
     let locations = Locations::new(state);
     let mut reservations = Vec::new();
     let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
-    for service in sleepers.filter(|service| needs_room(service) && !state.has_placed_task(service)) {
+    for service in sleepers.filter(|service| reserves_resources(service) && !state.has_placed_task(service)) {
         let Some(node) = find_only_node(&locations, service) else { continue };
         let load = loads.entry(node.id).or_insert_with(|| state.load(node.id));
-        let mut free = load.clone();
-        state.tasks_of(service.id).for_each(|stopping| state.release_capacity(&mut free, stopping));
-        let allocation = match compute_allocation(create_candidate(service), node, &free, &locations) {
+        // Tasks that the service still has are stopping, so their capacity will be free when it wakes.
+        let mut future_load = load.clone();
+        for stopping in state.tasks_of(service.id) {
+            state.release_capacity(&mut future_load, stopping);
+        }
+        let allocation = match compute_allocation(create_candidate(service), node, &future_load, &locations) {
             Ok(allocation) => allocation,
             Err(Reason::Cpus | Reason::Memory | Reason::Devices(_)) => continue,
             // Other reasons are temporary: a volume is being copied, or a neighbour sleeps too.
@@ -85,6 +89,7 @@ fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'
     let state = locations.state;
     let candidate = create_candidate(service);
     let empty = NodeLoad::default();
+    // Data binds a service to a node: its own data, or that of a service which it must be near.
     let rules = candidate.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     let mut neighbours = rules.filter_map(|rule| state.find_neighbour(service, rule));
     let of_neighbour = || neighbours.find_map(|other| find_data_node(state, other));
@@ -103,7 +108,7 @@ fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'
     suitable.next().is_none().then_some(&**first)
 }
 
-/// Returns the node to which a volume or a directory binds the first task of a service.
+/// Returns the node to which a local volume or a bind-mounted directory with data binds the task of slot 1.
 fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     let container = &service.spec.template.container;
     let context = TaskContext::new(service, Slot::Replica(1), None);

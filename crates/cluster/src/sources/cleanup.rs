@@ -1,6 +1,6 @@
-//! Decides when the volumes and images of a former preview are deleted. A preview is the stack of a Git
-//! branch. It is removed with its branch, and its data stays for the time in the source's setting
-//! `keep_preview_data`.
+//! Decides when the volumes and images of a former preview are deleted. A preview is the stack of a branch of
+//! a *source*, a Git repository from which the cluster deploys. The stack is removed with its branch, and its
+//! data stays for the time in the source's setting `keep_preview_data`.
 
 use crate::{
     access::Action,
@@ -15,12 +15,14 @@ use std::sync::Arc;
 /// Time for which a new source keeps the data of a former preview.
 pub const DEFAULT_KEEP_TIME: Millis = Millis::from_days(7);
 
-/// Returns the changes that are due for the former previews of a source. Data stays while its author could
-/// not delete it, or a service uses it.
+/// Returns the cleanups that are due for the former previews of a source. Volumes stay while the source's
+/// author lacks the permission to delete them, or while their removal would be rejected, for example because
+/// a service uses one.
 #[must_use]
 pub fn plan_cleanups(state: &State, source: &Source, now: Timestamp) -> Vec<SourceChange> {
     let is_due = |stack: &&Arc<str>| match find_cleanup(state, source, stack, now) {
         Some(Cleanup::Expire(volumes)) => {
+            // This is a dry run of the command.
             let is_removable = |name: &Arc<str>| {
                 derive_events(state, &Command::RemoveVolume { name: name.to_string(), force: false }).is_ok()
             };
