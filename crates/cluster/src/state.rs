@@ -125,19 +125,22 @@ pub struct State {
     files: OrdMap<(FileKind, Arc<str>), Arc<StoredFile>>,
     /// Contents by kind, name and version.
     file_versions: OrdMap<(FileKind, Arc<str>, Arc<str>), Arc<FileVersion>>,
-    /// Stacks that have files of their projects.
+    /// Stacks for which files of their Compose projects have been uploaded.
     projects: OrdMap<Arc<str>, ProjectRecord>,
     /// Chunks and listings of these files, by stack and id.
     project_contents: OrdMap<(Arc<str>, Arc<str>), Arc<ProjectContent>>,
     volumes: OrdMap<Arc<str>, Arc<Volume>>,
-    /// Directories of nodes that belong to slots.
+    /// Bind-mounted directories with data, each of which ties a slot to a node.
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
+    /// Git repositories from which stacks are deployed.
     sources: OrdMap<Arc<str>, Arc<crate::model::Source>>,
+    /// Repository for the backups of the replicated state.
     cluster_repository: Option<Arc<crate::model::ClusterRepository>>,
     access: AccessRecords,
     audit: AuditLog,
+    /// Channels that get notifications.
     targets: OrdMap<Arc<str>, Arc<crate::model::NotifyTarget>>,
     silences: imbl::Vector<Arc<crate::model::Silence>>,
     proxy: ProxyRecords,
@@ -196,6 +199,7 @@ impl State {
         handle: fn(&State, &Command) -> Result<Vec<Event>, Rejection>,
     ) -> (Outcome, Vec<Event>) {
         self.now = self.now.max(envelope.at);
+        // A repeated request gets its stored outcome, and is not applied again.
         if let Some(request) = envelope.request
             && let Some(outcome) = self.responses.outcome(request)
             // Tests activate this bug to prove that the simulation detects it.

@@ -1,4 +1,5 @@
-//! Decides which commit each stack of a Git source should run, from the output of `git ls-remote`.
+//! Decides which commit each stack of a *source*, a Git repository from which the cluster deploys, should
+//! run. The input is the output of `git ls-remote`.
 //!
 //! The main stack follows one branch, or the highest tag in a range. Each other branch that matches the
 //! source's pattern gets a *preview* stack, up to a limit.
@@ -66,9 +67,11 @@ impl Listing {
     }
 }
 
-/// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags`
-/// keep the server from sending the references of all pull requests, because `git` applies patterns itself.
-/// But these options also hide `HEAD`.
+/// Returns the arguments of `git` that list the references which a source needs.
+///
+/// `git` applies patterns on the client. Only `--heads` and `--tags` keep the server from sending the
+/// references of all pull requests. But these options also hide `HEAD`, so a source that follows the default
+/// branch cannot use them.
 #[must_use]
 pub fn list_poll_arguments(spec: &SourceSpec) -> Vec<String> {
     let needs_tags = !spec.tags.is_empty();
@@ -87,9 +90,9 @@ pub fn list_poll_arguments(spec: &SourceSpec) -> Vec<String> {
 /// Returns the change that records a poll of a repository, or `None` if it has shown nothing new.
 #[must_use]
 pub fn plan_poll(state: &State, source: &Source, listed: Result<Listing, String>) -> Option<SourceChange> {
-    let look =
+    let result =
         listed.and_then(|listing| select_commits(state, source, &listing)).unwrap_or_else(PollResult::Failed);
-    let is_known = match &look {
+    let is_known = match &result {
         PollResult::Failed(message) => source.error.as_ref().is_some_and(|error| error.message == *message),
         PollResult::Found { stacks, skipped_branches } => {
             let known = source.stacks.iter().map(|(name, stack)| (&**name, stack.wanted.as_ref()));
@@ -101,10 +104,12 @@ pub fn plan_poll(state: &State, source: &Source, listed: Result<Listing, String>
     (!is_known).then(|| SourceChange::RecordLook {
         name: source.name.to_string(),
         version: source.version,
-        look,
+        look: result,
     })
 }
 
+/// Returns the commit of each stack that the source should have, and the branches that get no preview, with
+/// the reasons.
 fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<PollResult, String> {
     let main = find_main_commit(source, listing)?;
     let pattern = &source.spec.previews;
@@ -117,9 +122,11 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
     let mut stacks = BTreeMap::from([(source.name.to_string(), main)]);
     let mut skipped_branches = Vec::new();
     for (stack, branch) in branches {
+        // `stacks` also contains the main stack.
+        let preview_count = stacks.len() - 1;
         if stacks.contains_key(&stack) || !state.is_free_for_preview(source, &stack) {
             skipped_branches.push(format!("{branch}: the name {stack} is taken"));
-        } else if stacks.len() > source.spec.max_previews as usize {
+        } else if preview_count >= source.spec.max_previews as usize {
             skipped_branches
                 .push(format!("{branch}: the limit of {} previews is reached", source.spec.max_previews));
         } else if let Some(revision) = listing.find(format!("{BRANCHES}{branch}")) {
@@ -144,25 +151,28 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
     Ok(PollResult::Found { stacks, skipped_branches })
 }
 
-/// Returns the branches with the names of their stacks, in the order in which they get a place. A new branch
-/// takes neither the place nor the name of an existing preview.
+/// Returns the name of each branch's stack, with the branch. The order decides which branches stay within the
+/// limit of previews: first those that have a preview, then new ones, and last new ones whose preferred name
+/// is taken. So a new branch takes neither the place nor the name of an existing preview.
 fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
     let previews = source.stacks.iter().filter(|(name, _)| **name != source.name);
-    let known: BTreeMap<&str, &str> = previews
+    let stack_by_branch: BTreeMap<&str, &str> = previews
         .filter_map(|(name, stack)| {
             Some((stack.deployments.last()?.reference.strip_prefix(BRANCHES)?, &**name))
         })
         .collect();
-    let mut named: Vec<(String, &str)> =
-        branches.iter().filter_map(|branch| Some(((*known.get(branch)?).to_owned(), *branch))).collect();
+    let mut named: Vec<(String, &str)> = branches
+        .iter()
+        .filter_map(|branch| Some(((*stack_by_branch.get(branch)?).to_owned(), *branch)))
+        .collect();
     let mut taken: BTreeSet<String> = named.iter().map(|(stack, _)| stack.clone()).collect();
     let mut similar = Vec::new();
-    for branch in branches.into_iter().filter(|branch| !known.contains_key(branch)) {
-        let [plain, unique] = name_preview(&source.name, branch);
-        if taken.insert(plain.clone()) {
-            named.push((plain, branch));
+    for branch in branches.into_iter().filter(|branch| !stack_by_branch.contains_key(branch)) {
+        let names = name_preview(&source.name, branch);
+        if taken.insert(names.preferred.clone()) {
+            named.push((names.preferred, branch));
         } else {
-            similar.push((unique, branch));
+            similar.push((names.with_hash, branch));
         }
     }
     named.append(&mut similar);
@@ -194,7 +204,13 @@ fn find_main_commit(source: &Source, listing: &Listing) -> Result<Revision, Stri
 fn matches_pattern(pattern: &str, name: &str) -> bool {
     let Some((first, later)) = pattern.split_once('*') else { return pattern == name };
     let (middle, last) = later.rsplit_once('*').unwrap_or(("", later));
-    let rest = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-    rest.and_then(|rest| middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)))
-        .is_some()
+    // For `a*b*c*d`, the name must begin with `a`, end with `d`, and have `b` and then `c` in between.
+    let Some(mut rest) = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else {
+        return false;
+    };
+    for part in middle.split('*') {
+        let Some((_, after_part)) = rest.split_once(part) else { return false };
+        rest = after_part;
+    }
+    true
 }

@@ -1,5 +1,7 @@
-//! Addresses of Git repositories. `git` gets an address that is put together from the checked parts, so it
-//! cannot read another server into it than the one that was checked.
+//! Parses and checks the addresses of Git repositories.
+//!
+//! `git` never gets the user's text, but an address that is rebuilt from the checked parts. So `git` cannot
+//! find another server in the address than the one that was checked.
 
 use crate::error::InvalidValue;
 use std::{fmt, net::Ipv6Addr};
@@ -19,11 +21,19 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    fn describe(self) -> (&'static str, u16) {
+    fn name(self) -> &'static str {
         match self {
-            Scheme::Ssh => ("ssh", 22),
-            Scheme::Http => ("http", 80),
-            Scheme::Https => ("https", 443),
+            Scheme::Ssh => "ssh",
+            Scheme::Http => "http",
+            Scheme::Https => "https",
+        }
+    }
+
+    fn default_port(self) -> u16 {
+        match self {
+            Scheme::Ssh => 22,
+            Scheme::Http => 80,
+            Scheme::Https => 443,
         }
     }
 }
@@ -43,6 +53,8 @@ pub struct Remote {
     pub path: String,
 }
 
+/// Returns whether a user or host name is safe to pass to `git` and `ssh`. For example, it cannot begin like
+/// an option.
 fn is_plain_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
@@ -62,8 +74,9 @@ fn parse_server(text: &str, default_port: u16) -> Option<(String, u16)> {
     Some((host.to_ascii_lowercase(), port))
 }
 
-/// Removes the user from `https://USER@HOST/PATH`. It is the name of whoever has added the submodule; a
-/// source has its own login.
+/// Removes the user from a submodule's address `https://USER@HOST/PATH`. That user is whoever has added the
+/// submodule, and the cluster logs in with its own credentials. Other addresses, including those with a
+/// password, are returned unchanged.
 fn remove_http_user(address: &str) -> String {
     let remove = || {
         let (scheme, rest) =
@@ -89,7 +102,7 @@ impl Remote {
         };
         let (scheme, authority, path) = match text.split_once("://") {
             Some((name, rest)) => {
-                let is_named = |scheme: &Scheme| scheme.describe().0.eq_ignore_ascii_case(name);
+                let is_named = |scheme: &Scheme| scheme.name().eq_ignore_ascii_case(name);
                 let scheme = [Scheme::Ssh, Scheme::Http, Scheme::Https].into_iter().find(is_named);
                 let (authority, path) = rest.split_at(rest.find('/').ok_or_else(invalid)?);
                 (scheme.ok_or_else(invalid)?, authority, path)
@@ -100,13 +113,15 @@ impl Remote {
             }
         };
         let (user, server) = authority.rsplit_once('@').unwrap_or(("", authority));
-        if scheme != Scheme::Ssh && server != authority {
+        if scheme != Scheme::Ssh && authority.contains('@') {
             return Err(InvalidValue(
                 "the address must not contain a user or a password; use --user and --token-file".to_owned(),
             ));
         }
-        let (host, port) = parse_server(server, scheme.describe().1).ok_or_else(invalid)?;
-        // For SSH, `git` decodes escapes before it looks for the server.
+        let (host, port) = parse_server(server, scheme.default_port()).ok_or_else(invalid)?;
+        // For SSH, `git` decodes percent escapes before it looks for the server, so an escape could change
+        // the server. `%` is therefore only allowed for HTTP. For SSH, `git` decodes escapes before it looks
+        // for the server.
         let is_allowed = |c: char| {
             c.is_ascii_alphanumeric() || "-_./~+".contains(c) || (c == '%' && scheme != Scheme::Ssh)
         };
@@ -146,8 +161,8 @@ impl Remote {
         Remote::parse(&Remote { path: format!("{root}{}", parts.join("/")), ..self.clone() }.to_string())
     }
 
-    /// Returns the address of an SSH repository at this HTTP server, if both have the same host. Forges use
-    /// the same path for both.
+    /// Converts the SSH address `other` to an address on this HTTP server. Returns `None` unless both have
+    /// the same host. Git hosting services use the same path for both protocols.
     #[must_use]
     pub fn convert_ssh_address(&self, other: &Remote) -> Option<Remote> {
         let path = format!("/{}", other.path.trim_start_matches('/'));
@@ -166,16 +181,16 @@ impl Remote {
     #[must_use]
     pub fn name_known_host(&self) -> String {
         let Remote { host, port, .. } = self;
-        if *port == Scheme::Ssh.describe().1 { host.clone() } else { format!("[{host}]:{port}") }
+        if *port == Scheme::Ssh.default_port() { host.clone() } else { format!("[{host}]:{port}") }
     }
 }
 
 impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Remote { scheme, user, host, port, path } = self;
-        let (name, default_port) = scheme.describe();
+        let name = scheme.name();
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        let port = if *port == default_port { String::new() } else { format!(":{port}") };
+        let port = if *port == scheme.default_port() { String::new() } else { format!(":{port}") };
         match scheme {
             Scheme::Ssh if !path.starts_with('/') => write!(f, "{user}@{host}:{path}"),
             Scheme::Ssh => write!(f, "{name}://{user}@{host}{port}{path}"),

@@ -1,4 +1,5 @@
-//! Checks the settings of a source, when a user changes them.
+//! Checks the settings of a *source*, a Git repository from which the cluster deploys, when a user changes
+//! them.
 
 use super::{Remote, previews::MAX_NAME_WITH_PREVIEWS};
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
     versions::VersionRange,
 };
 
-/// Kinds of servers that get the results of commits.
+/// Kinds of Git hosting services (*forges*) to which the cluster can report the result of a commit.
 pub const FORGES: [&str; 4] = ["github", "gitlab", "gitea", "bitbucket"];
 /// Longest name, path or pattern, in bytes.
 pub(super) const MAX_TEXT_LENGTH: usize = 255;
@@ -38,11 +39,11 @@ pub fn check_source(name: &str, spec: &SourceSpec) -> Result<(), InvalidValue> {
     let require = |is_valid: bool, field: &str, reason: &str| {
         if is_valid { Ok(()) } else { Err(InvalidValue(format!("{field}: {reason}"))) }
     };
-    let is_letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_lowercase_or_digit = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     require(
         name.len() <= 63
-            && name.starts_with(is_letter)
-            && name.chars().all(|c| is_letter(c) || "-_".contains(c)),
+            && name.starts_with(is_lowercase_or_digit)
+            && name.chars().all(|c| is_lowercase_or_digit(c) || "-_".contains(c)),
         "name",
         "must be the name of a stack: up to 63 small letters, digits, '-' and '_'",
     )?;

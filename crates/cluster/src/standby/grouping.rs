@@ -1,6 +1,6 @@
-//! Groups the volumes that have a standby into *units*. The volumes of a unit are copied at one moment and
-//! fail over together. Two volumes of a node belong to one unit if a service uses both, or if they are in one
-//! unit already.
+//! Groups replicated volumes into *units*. Such a volume is used on one node, its *writer*, and copied to
+//! another, its *standby*. The volumes of a unit are copied at one moment and fail over together. Two volumes
+//! of a node belong to one unit if a service uses both, or if they are in one unit already.
 
 use crate::{
     ids::NodeId,
@@ -23,6 +23,8 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
     let mut changes = Vec::new();
     let mut groups = Vec::<Group<'_>>::new();
     for volume in state.volumes() {
+        // A volume without such a writer is not to be replicated (any more), so it leaves its unit.
+        // `volume.standby` is the record of its present unit.
         let Some(node) = state.find_standby_writer(volume) else {
             if volume.standby.is_some() && may_change(volume) {
                 changes.push(StandbyChange::Leave { volume: volume.name.clone() });
@@ -35,6 +37,7 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
             services: state.services_using_volume(&volume.name),
             units: volume.standby.iter().map(|standby| &*standby.order.unit).collect(),
         };
+        // Merge all earlier groups that share a unit or a service with this volume.
         let is_tied = |other: &mut Group<'_>| {
             let shares_unit = group.units.iter().any(|unit| other.units.iter().any(|known| known == unit));
             other.node == node && (shares_unit || !other.services.is_disjoint(&group.services))
@@ -47,8 +50,9 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
         groups.push(group);
     }
     for Group { volumes, units, .. } in groups {
-        let is_complete = units.len() == 1 && volumes.iter().all(|volume| volume.standby.is_some());
-        if !is_complete && volumes.iter().copied().all(&may_change) {
+        // Nothing changes if all volumes of the group are in the same unit already.
+        let is_one_unit = units.len() == 1 && volumes.iter().all(|volume| volume.standby.is_some());
+        if !is_one_unit && volumes.iter().copied().all(&may_change) {
             let names: BTreeSet<Arc<str>> = volumes.iter().map(|volume| volume.name.clone()).collect();
             changes.push(StandbyChange::Group { volumes: names.into_iter().collect() });
         }

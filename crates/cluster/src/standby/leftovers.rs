@@ -1,8 +1,11 @@
 //! Decides what a node does with its copy of replicated volumes when it is no longer their standby.
 //!
+//! A replicated volume is used on one node, its *writer*, and copied to another, its *standby*. An *epoch* is
+//! a period with the same writer and standby. A *home* is a node that has the volume itself, and not a copy.
+//!
 //! The copy is only discarded if the volume is known to be safe on another node, or was removed. That is
-//! hardest to know after the cluster's state was *recovered* from a backup, which may predate a failover. A
-//! *home* is a node that has the volume itself. An *epoch* is a period with the same writer and standby.
+//! hardest to know in a *recovered* state, one that was restored from a backup, because the backup may
+//! predate a failover. Each node then `awaits_report` until its agent has reported its volumes.
 
 use crate::{
     ids::NodeId,
@@ -12,7 +15,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Treatment of the copy of a former standby. The more careful one is greater.
+/// Treatment of the copy of a former standby. Later variants are more careful, and compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Leftover {
     /// Newer data is safe elsewhere, or nobody wants the data.
@@ -23,7 +26,8 @@ pub enum Leftover {
     Keep,
 }
 
-/// Returns whether data of a volume on this node may be the volume itself, because no other node has it.
+/// Returns whether the data that `node` has of a volume may be the volume itself. That is the case if the
+/// state names this node, or knows no other node that has the volume.
 #[must_use]
 pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     state.volume(name).is_none_or(|volume| {
@@ -33,9 +37,11 @@ pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     })
 }
 
-/// Returns the treatment of the copy of these volumes that a node has from `epoch`. Returns `None` while a
-/// recovered state does not know their last writer. The node then keeps its role: the real writer gets its
-/// lease from its standby, and a former writer gets none.
+/// Returns the treatment of the copy that `node` has of these volumes from `epoch`: the most careful one that
+/// any of the volumes needs.
+///
+/// Returns `None` while a recovered state does not know their last writer. The node then keeps its role as a
+/// standby, so that the real writer still gets its lease from it, and a former writer gets none.
 #[must_use]
 pub fn judge_leftover(state: &State, node: NodeId, epoch: u64, names: &[String]) -> Option<Leftover> {
     let mut verdict = Leftover::Discard;
@@ -50,8 +56,11 @@ pub fn judge_leftover(state: &State, node: NodeId, epoch: u64, names: &[String])
     Some(verdict)
 }
 
-/// Returns the treatment of a copy whose volume may be on a node that has not reported since a recovery, if
-/// there is such a node.
+/// Returns the treatment of a copy whose volume may be on a node that has not reported since a recovery:
+///
+/// * `Save` if such a node is down, because its report may never come
+/// * `Keep` if all such nodes may still report
+/// * `None` if all nodes have reported
 fn judge_by_missing_reports(state: &State) -> Option<Leftover> {
     let unreported = state.nodes().filter(|node| node.volumes.awaits_report);
     unreported
@@ -59,8 +68,11 @@ fn judge_by_missing_reports(state: &State) -> Option<Leftover> {
         .min()
 }
 
+/// Returns the treatment of the copy of one volume that the state knows, or `None` while the volume's last
+/// writer is not known.
 fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Option<Leftover> {
     state.check_writer_known(volume).ok()?;
+    // If the state assigns the volume to no node, the nodes that have reported its data are its homes.
     let homes: Vec<&Arc<Node>> = if volume.nodes.is_empty() {
         state.nodes_with_volume_data(&volume.name).collect()
     } else {
@@ -69,22 +81,22 @@ fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Optio
     if homes.iter().any(|home| home.volumes.awaits_report) {
         return None;
     }
-    let awaits_copy =
-        volume.standby.as_ref().is_some_and(|unit| unit.order.standby.is_some() && !unit.has_copy);
-    let lacks_data = volume.nodes.contains_key(&node)
+    // The state assigns the volume to this node, but the node has only its copy.
+    let is_home_without_data = volume.nodes.contains_key(&node)
         && state.node(node).is_some_and(|own| !own.volumes.holds(&volume.name));
-    Some(
-        if state.is_volume_lost(volume)
-            || lacks_data
-            || volume.standby_history.abandoned_epochs.contains(&epoch)
-        {
-            Leftover::Save
-        } else if homes.is_empty() {
-            judge_by_missing_reports(state).unwrap_or(Leftover::Save)
-        } else if awaits_copy || homes.iter().any(|home| home.status.state != NodeState::Ready) {
-            Leftover::Keep
-        } else {
-            Leftover::Discard
-        },
-    )
+    // A copy from an abandoned epoch may have writes that the present writer never got.
+    let is_from_abandoned_epoch = volume.standby_history.abandoned_epochs.contains(&epoch);
+    if state.is_volume_lost(volume) || is_home_without_data || is_from_abandoned_epoch {
+        return Some(Leftover::Save);
+    }
+    if homes.is_empty() {
+        return Some(judge_by_missing_reports(state).unwrap_or(Leftover::Save));
+    }
+    // The old copy is still a safeguard while the new standby has none, or while a home may be lost.
+    let new_standby_lacks_copy =
+        volume.standby.as_ref().is_some_and(|unit| unit.order.standby.is_some() && !unit.has_copy);
+    if new_standby_lacks_copy || homes.iter().any(|home| home.status.state != NodeState::Ready) {
+        return Some(Leftover::Keep);
+    }
+    Some(Leftover::Discard)
 }

@@ -1,9 +1,10 @@
 //! The fencing protocol of replicated volumes, as their two nodes run it. Agents call these pure functions.
 //!
 //! A *unit* is a set of volumes. Its *writer* sends *rounds* of changes to its *standby*. The leader assigns
-//! these roles in an *order*, whose *epoch* rises when a role changes. In a *takeover*, the standby replaces
-//! a writer that may only be cut off. Times are those of the node's own clock, which must count while its
-//! machine sleeps.
+//! these roles in an *order*, whose *epoch* rises when a role changes, and whose *version* rises with every
+//! change. In a *handover*, the writer stops and sends a last round, after which it is *sealed*. In a
+//! *takeover*, the standby replaces a writer that seems lost, but may only be cut off. Times are those of the
+//! node's own clock, which must count while its machine sleeps.
 //!
 //! There are never two writers, because:
 //!
@@ -52,13 +53,25 @@ pub struct Member {
 /// Times that a standby has measured.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
+    /// Moment up to which the copy has all writes.
     copy: Option<Sighting>,
+    /// Last sign of life of the writer.
     contact: Option<Sighting>,
-    /// Version of a takeover, and a time since which the node has certainly confirmed nothing.
-    refusal: Option<(u64, Duration)>,
+    /// Set while this standby takes over.
+    refusal: Option<Refusal>,
 }
 
-/// Event that had an age at some time. It can be older than the clock, which begins with the machine.
+/// Period in which a standby has refused to renew the writer's lease.
+#[derive(Clone, Copy, Debug)]
+struct Refusal {
+    /// Version of the order that has begun the takeover.
+    version: u64,
+    /// Time since which the standby has certainly renewed no lease.
+    since: Duration,
+}
+
+/// Event that happened `age` before `time`. A single time could not express an event from before the
+/// machine's boot, at which the clock begins.
 #[derive(Clone, Copy, Debug)]
 struct Sighting {
     time: Duration,
@@ -116,6 +129,7 @@ impl Member {
     /// Returns whether the order makes this node the writer.
     #[must_use]
     pub fn is_writer(&self) -> bool {
+        // Version 0 is the default, before any order has been stored.
         self.order.version > 0 && self.order.writer == self.node
     }
 
@@ -140,7 +154,10 @@ impl Member {
             self.needs_lease = false;
             self.has_copy = false;
         }
-        self.is_sealed &= order.writer != node;
+        // A new order that names this node as the writer ends its handover, so it may write again.
+        if order.writer == node {
+            self.is_sealed = false;
+        }
         self.node = node;
         self.order = order.clone();
     }
@@ -149,10 +166,13 @@ impl Member {
     /// has sent a request that was granted.
     #[must_use]
     pub fn find_deadline(&self, granted: Option<Duration>) -> Duration {
-        match (self.is_writer() && !self.is_sealed, self.needs_lease) {
-            (false, _) => Duration::ZERO,
-            (true, false) => Duration::MAX,
-            (true, true) => granted.map_or(Duration::ZERO, |sent| sent + LEASE),
+        if !self.is_writer() || self.is_sealed {
+            Duration::ZERO
+        } else if self.needs_lease {
+            granted.map_or(Duration::ZERO, |sent| sent + LEASE)
+        } else {
+            // The standby has no copy of this epoch, so it cannot take over.
+            Duration::MAX
         }
     }
 
@@ -175,8 +195,9 @@ impl Member {
         self.order.standby == Some(self.node) && self.order.writer == writer
     }
 
-    /// Returns whether this standby renews the lease of `caller`. The epoch does not matter, so a change of
-    /// it stops no writer if the controllers fail before both nodes know of it.
+    /// Returns whether this standby renews the lease of `caller`. The epoch is deliberately not compared. If
+    /// the controllers fail when only one of the two nodes has learned of a new epoch, the writer can so keep
+    /// running.
     #[must_use]
     pub fn confirms(&self, caller: NodeId) -> bool {
         // Tests activate this bug to prove that the simulation detects it.
@@ -204,10 +225,10 @@ impl Member {
         let StandbyOrder { version, epoch, phase, standby, .. } = self.order;
         let is_taking_over = phase == StandbyPhase::Takeover && standby == Some(self.node);
         let refusing_since = match observations.refusal {
-            Some((takeover_version, since)) if takeover_version == version => since,
+            Some(refusal) if refusal.version == version => refusal.since,
             _ => now,
         };
-        observations.refusal = is_taking_over.then_some((version, refusing_since));
+        observations.refusal = is_taking_over.then_some(Refusal { version, since: refusing_since });
         Report {
             version,
             epoch,

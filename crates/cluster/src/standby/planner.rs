@@ -1,5 +1,9 @@
 //! The leader's decisions about replicated volumes: chooses standbys, and decides when they replace the
-//! writer. The parent module explains the terms and the phases.
+//! writer.
+//!
+//! A *unit* is a set of volumes that fail over together. Its *writer* is the node whose tasks use them. It
+//! sends *rounds* of changes to the *standby* node. The leader's *order* names both nodes and the phase. A
+//! *handover* is a planned switch without loss, and a *takeover* is the failover from a lost writer.
 //!
 //! Both nodes of each unit report regularly. `decide` takes at most one step for each unit:
 //!
@@ -39,8 +43,9 @@ const ABSENCE_TIME: Duration = Duration::from_secs(2 * 60);
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Shortest time between two records of a delay.
 const DELAY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time after which a handover is given up if its rounds fail, and in any case.
+/// Time after which a handover is given up if its rounds fail.
 const HANDOVER_ERROR_TIME: Duration = Duration::from_secs(20);
+/// Time after which a handover is given up in any case.
 const HANDOVER_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// Reports of the nodes during one term, and the decisions that follow from them.
@@ -50,7 +55,21 @@ pub struct Planner {
     started: Timestamp,
     /// Latest report about each unit of each of its nodes, with the time of its arrival.
     reports: BTreeMap<(Arc<str>, NodeId), (Timestamp, Report)>,
+    /// Tasks that nodes have asked to stop since the last decision.
     blocking_tasks: BTreeSet<TaskId>,
+}
+
+/// Writes that a takeover would lose.
+struct LossEstimate {
+    /// Time of the data in the standby's copy.
+    copied: Timestamp,
+    /// Time for which the writer may have written after that.
+    loss: Millis,
+}
+
+/// Returns whether the writer is down or has left the cluster.
+fn is_writer_lost(state: &State, order: &StandbyOrder) -> bool {
+    state.node(order.writer).is_none_or(|writer| writer.status.state == NodeState::Down)
 }
 
 fn subtract(time: Timestamp, span: Duration) -> Timestamp {
@@ -89,8 +108,9 @@ impl Planner {
         let steps = units
             .iter()
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
-        // A new writer that left its unit before it has heard of its promotion would take the data for a mere
-        // copy.
+        // A volume only changes its unit when its writer follows the current order. A new writer that left
+        // the unit before it has processed its promotion would treat the data as a mere copy. A new writer
+        // that left its unit before it has heard of its promotion would take the data for a mere copy.
         let may_change = |volume: &Volume| {
             volume.standby.as_ref().is_none_or(|record| {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
@@ -105,7 +125,8 @@ impl Planner {
         commands
     }
 
-    /// Stops the tasks that keep their nodes from moving data, if they get successors.
+    /// Stops the tasks that keep their nodes from moving data. Tasks that would get no successor are left
+    /// running: those of `wharf run` or `docker run`, and those without restarts.
     fn stop_blocking_tasks(&mut self, state: &State) -> Option<Command> {
         let blocking = std::mem::take(&mut self.blocking_tasks).into_iter().filter_map(|id| state.task(id));
         let replaceable = blocking.filter(|task| {
@@ -120,6 +141,7 @@ impl Planner {
         self.reports.get(&(order.unit.clone(), node?))
     }
 
+    /// Returns the latest report of a node, if it is recent and about this version of the order.
     fn find_fresh(&self, order: &StandbyOrder, node: Option<NodeId>, now: Timestamp) -> Option<&Report> {
         let (time, report) = self.find_latest(order, node)?;
         (report.version == order.version && now.duration_since(*time) < FRESH_TIME).then_some(report)
@@ -134,18 +156,26 @@ impl Planner {
         Some(subtract(*time, report.copy_age?))
     }
 
-    /// Returns the time of the copy, and the time from then to the last sign of life of the writer.
-    /// The writer may have reached only the standby, or only a leader.
-    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<(Timestamp, Millis)> {
+    /// Estimates what a takeover would lose: the writes from the time of the copy to the writer's last sign
+    /// of life.
+    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<LossEstimate> {
         let copied = self.find_copy_time(order)?;
+        // The writer may have reached only the standby, or only a leader, so the later contact counts.
         let (time, report) = self.find_latest(order, order.standby)?;
-        let at_standby = report.silence.map(|silence| subtract(*time, silence));
-        let down = state.node(order.writer).filter(|node| node.status.state == NodeState::Down);
-        let before_term = down.map_or(self.started, |node| node.status.since.min(self.started));
-        let at_leader = self.find_latest(order, Some(order.writer)).map_or(before_term, |(time, _)| *time);
-        Some((copied, at_leader.max(at_standby.unwrap_or_default()).duration_since(copied).into()))
+        let seen_by_standby = report.silence.map(|silence| subtract(*time, silence)).unwrap_or_default();
+        let seen_by_leader = match self.find_latest(order, Some(order.writer)) {
+            Some((time, _)) => *time,
+            // An earlier leader may have heard the writer until this term began, or until the writer was
+            // marked as down.
+            None => {
+                let down = state.node(order.writer).filter(|node| node.status.state == NodeState::Down);
+                down.map_or(self.started, |node| node.status.since.min(self.started))
+            }
+        };
+        Some(LossEstimate { copied, loss: seen_by_leader.max(seen_by_standby).duration_since(copied).into() })
     }
 
+    /// Returns the next step of a unit, if one is due. `all` are the units of the cluster.
     fn choose_step(
         &self,
         state: &State,
@@ -153,59 +183,80 @@ impl Planner {
         all: &[Unit<'_>],
         now: Timestamp,
     ) -> Option<StandbyStep> {
-        let record = unit.record;
-        let order = &unit.record.order;
-        let writer = state.node(order.writer);
-        let is_lost = writer.is_none() || has_state(writer, NodeState::Down);
-        let waited = now.duration_since(record.since);
-        match order.phase {
-            StandbyPhase::Takeover => {
-                let is_needless = !record.is_forced || unit.check_switch(state).is_err();
-                if has_state(writer, NodeState::Ready) && is_needless {
-                    return Some(StandbyStep::Resume);
-                }
-                self.find_fresh(order, order.standby, now).filter(|report| report.has_fenced)?;
-                let (copied, loss) = self.estimate_loss(state, order)?;
-                if record.is_forced || loss <= unit.find_max_loss() {
-                    return Some(StandbyStep::Promote { copied, loss });
-                }
-                record_loss(unit, copied, loss, now)
-            }
-            StandbyPhase::Handover => {
-                let report = self.find_fresh(order, Some(order.writer), now);
-                let has_failed =
-                    report.is_some_and(|report| !report.error.is_empty()) && waited > HANDOVER_ERROR_TIME;
-                if unit.check_switch(state).is_err() {
-                    Some(StandbyStep::Resume)
-                } else if report.is_some_and(|report| report.is_sealed) {
-                    Some(StandbyStep::Promote { copied: now, loss: Millis::ZERO })
-                } else {
-                    (is_lost || has_failed || waited > HANDOVER_TIME).then_some(StandbyStep::Resume)
-                }
-            }
-            StandbyPhase::Steady if !record.has_copy && self.find_copy_time(order).is_some() => {
-                Some(StandbyStep::ConfirmCopy)
-            }
-            // A takeover ends the lease of a writer that may be alive, so it begins only if it can succeed.
-            StandbyPhase::Steady if is_lost => {
-                self.find_fresh(order, order.standby, now)?;
-                let (copied, loss) = self.estimate_loss(state, order)?;
-                if loss <= unit.find_max_loss() {
-                    Some(StandbyStep::TakeOver)
-                } else {
-                    record_loss(unit, copied, loss, now)
-                }
-            }
-            StandbyPhase::Steady if is_handover_due(state, unit) => Some(StandbyStep::HandOver),
-            StandbyPhase::Steady => {
-                if has_state(writer, NodeState::Ready)
-                    && let Some(node) = choose_standby(state, unit, all, now)
-                {
-                    return Some(StandbyStep::Choose(node));
-                }
-                self.update_delay(state, unit, now)
-            }
+        match unit.record.order.phase {
+            StandbyPhase::Steady => self.choose_steady_step(state, unit, all, now),
+            StandbyPhase::Handover => self.choose_handover_step(state, unit, now),
+            StandbyPhase::Takeover => self.choose_takeover_step(state, unit, now),
         }
+    }
+
+    fn choose_steady_step(
+        &self,
+        state: &State,
+        unit: &Unit<'_>,
+        all: &[Unit<'_>],
+        now: Timestamp,
+    ) -> Option<StandbyStep> {
+        let order = &unit.record.order;
+        if !unit.record.has_copy && self.find_copy_time(order).is_some() {
+            return Some(StandbyStep::ConfirmCopy);
+        }
+        if is_writer_lost(state, order) {
+            // A takeover ends the lease of a writer that may be alive. So it begins only if it can succeed:
+            // the standby reports, and the loss is acceptable.
+            self.find_fresh(order, order.standby, now)?;
+            let LossEstimate { copied, loss } = self.estimate_loss(state, order)?;
+            if loss <= unit.find_max_loss() {
+                return Some(StandbyStep::TakeOver);
+            }
+            return record_loss(unit, copied, loss, now);
+        }
+        if is_handover_due(state, unit) {
+            return Some(StandbyStep::HandOver);
+        }
+        if has_state(state.node(order.writer), NodeState::Ready)
+            && let Some(node) = choose_standby(state, unit, all, now)
+        {
+            return Some(StandbyStep::Choose(node));
+        }
+        self.update_delay(state, unit, now)
+    }
+
+    fn choose_handover_step(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
+        let order = &unit.record.order;
+        // If the standby can no longer become the writer, the old writer resumes.
+        if unit.check_switch(state).is_err() {
+            return Some(StandbyStep::Resume);
+        }
+        let report = self.find_fresh(order, Some(order.writer), now);
+        // A sealed writer has sent its last round, so nothing is lost.
+        if report.is_some_and(|report| report.is_sealed) {
+            return Some(StandbyStep::Promote { copied: now, loss: Millis::ZERO });
+        }
+        let waited = now.duration_since(unit.record.since);
+        let has_failed =
+            report.is_some_and(|report| !report.error.is_empty()) && waited > HANDOVER_ERROR_TIME;
+        (is_writer_lost(state, order) || has_failed || waited > HANDOVER_TIME).then_some(StandbyStep::Resume)
+    }
+
+    fn choose_takeover_step(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
+        let record = unit.record;
+        let order = &record.order;
+        // A writer that is back resumes. Only a takeover that a user has forced goes on, as long as the
+        // standby can still become the writer.
+        let must_go_on = record.is_forced && unit.check_switch(state).is_ok();
+        if has_state(state.node(order.writer), NodeState::Ready) && !must_go_on {
+            return Some(StandbyStep::Resume);
+        }
+        // The standby reports `has_fenced` when the writer's lease has certainly ended.
+        if !self.find_fresh(order, order.standby, now)?.has_fenced {
+            return None;
+        }
+        let LossEstimate { copied, loss } = self.estimate_loss(state, order)?;
+        if record.is_forced || loss <= unit.find_max_loss() {
+            return Some(StandbyStep::Promote { copied, loss });
+        }
+        record_loss(unit, copied, loss, now)
     }
 
     /// Returns the step that records that the copy is too old and why, or that it is recent again.
@@ -216,7 +267,8 @@ impl Planner {
         let copied = self.find_copy_time(order);
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
         if age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
-            // A new leader knows nothing yet.
+            // A stored delay is only cleared when a report shows a recent copy. A new leader has no such
+            // report yet. A new leader knows nothing yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
         }
         let find_error = |node: NodeId| {
@@ -230,7 +282,9 @@ impl Planner {
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = reason.unwrap_or_else(|| slow.to_owned());
-        // Each report gives a slightly different time for the same copy.
+        // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
+        // gives a slightly different time for the same copy, so a small difference is no change. Each report
+        // gives a slightly different time for the same copy.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
@@ -255,24 +309,27 @@ fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: Millis, now: Timestamp)
     (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
 }
 
-/// Returns whether the writer has to give up its tasks, and has been told to stop all that write. The
-/// orchestrators do that in the order of their dependencies.
+/// Returns whether a handover should begin: the writer has to give up its tasks, as in a drain, and all tasks
+/// that write to the volumes have been told to stop. The orchestrator stops them in the order of their
+/// dependencies.
 fn is_handover_due(state: &State, unit: &Unit<'_>) -> bool {
     if !state.node(unit.record.order.writer).is_some_and(|writer| writer.must_release_tasks()) {
         return false;
     }
     let mut users = unit.volumes.iter().flat_map(|volume| state.tasks_using_volume(&volume.name));
-    let has_writer = users.any(|task| {
+    let has_writing_task = users.any(|task| {
         let service = state.service(task.service);
         task.is_wanted() && service.is_some_and(|service| service.writes_data(task.template_version))
     });
-    !has_writer && unit.check_handover(state).is_ok()
+    !has_writing_task && unit.check_handover(state).is_ok()
 }
 
 /// Returns a new standby, if the unit needs one and a node is suitable.
 fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timestamp) -> Option<NodeId> {
     let order = &unit.record.order;
     let is_usable = |node: &Arc<Node>| {
+        // A standby that is down is awaited for a while, to avoid a full copy. If no copy was ever made,
+        // there is nothing to wait for.
         let is_gone = node.status.state == NodeState::Down
             && (!unit.record.was_copied || now.duration_since(node.status.since) > ABSENCE_TIME);
         !is_gone && state.check_standby_node(&unit.volumes, node).is_ok()
@@ -281,6 +338,7 @@ fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timesta
         return None;
     }
     let candidates = state.list_standby_candidates(&unit.volumes, order.writer);
+    // Prefer the node that is the standby of the fewest units, and then that with the fewest tasks.
     let rank = |node: &&Node| {
         let copies = all.iter().filter(|other| other.record.order.standby == Some(node.id)).count();
         (copies, state.find_load(node.id).map_or(0, NodeLoad::count_all_wanted_tasks))

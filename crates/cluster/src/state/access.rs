@@ -1,4 +1,5 @@
-//! Accounts, groups, permits, quotas and providers.
+//! Stores and queries the records of access control: accounts, groups, permits, quotas and OpenID Connect
+//! providers. Also remembers removed accounts, so that their old identity tokens stay invalid.
 
 use super::{
     ReconcileQueue, State,
@@ -86,10 +87,15 @@ impl State {
         logins.filter(|login| login.hash == subject).filter_map(|login| login.issued).max()
     }
 
-    /// Adds an account that is about to be removed to the removed accounts. For an OpenID Connect login, this
-    /// also stores up to which time its identity tokens are refused: up to now if it is removed directly
-    /// (`is_direct`), and only up to its latest login if a change of its provider removes it, because the
-    /// provider's new rules judge later tokens.
+    /// Adds an account that is about to be removed to the removed accounts, which exist from feature level 6
+    /// on.
+    ///
+    /// For an OpenID Connect login, this also stores up to which time of issue its identity tokens are
+    /// refused:
+    ///
+    /// * up to now, if the account itself is removed (`is_direct`)
+    /// * only up to its latest login, if a change of its provider removes it. The provider's new rules judge
+    ///   later tokens.
     pub(super) fn record_end_of_account(&mut self, name: &Arc<str>, is_direct: bool) {
         if self.level < Level::SIXTH {
             return;
@@ -98,6 +104,7 @@ impl State {
         let Some(AccessValue::Account(account)) = record.map(|record| &record.value) else { return };
         let mut login = if account.kind == AccountKind::Login { account.secret.clone() } else { None };
         if is_direct && let Some(login) = &mut login {
+            // The provider's clock may be ahead, so the latest login can be later than now.
             // The provider's clock may be ahead.
             login.issued = login.issued.max(Some(self.now));
         }
@@ -110,8 +117,9 @@ impl State {
         removed.push_back(Arc::new(ended));
     }
 
-    /// Returns the labels of an object that its stack declares as external from now on. In a cluster with
-    /// users, they name the stack, so that its users keep their access.
+    /// Returns the labels for an object that a stack gives up, by declaring it as external. In a cluster with
+    /// accounts, a label with the stack's name is added, so that the stack's users keep their access to the
+    /// object.
     pub(crate) fn label_released(
         &self,
         labels: &BTreeMap<String, String>,
@@ -138,10 +146,13 @@ impl State {
     }
 }
 
+/// Hides the secrets in a record.
 pub(crate) fn redact_access(value: &mut AccessValue) {
     match value {
         AccessValue::Account(account) => {
-            account.secret.iter_mut().for_each(|secret| redact_text(&mut secret.hash));
+            if let Some(secret) = &mut account.secret {
+                redact_text(&mut secret.hash);
+            }
         }
         AccessValue::Provider(provider) if !provider.client_secret.is_empty() => {
             redact_text(&mut provider.client_secret);
@@ -151,7 +162,9 @@ pub(crate) fn redact_access(value: &mut AccessValue) {
 }
 
 pub(super) fn redact_removed_account(account: &mut RemovedAccount) {
-    account.login.iter_mut().for_each(|login| redact_text(&mut login.hash));
+    if let Some(login) = &mut account.login {
+        redact_text(&mut login.hash);
+    }
 }
 
 /// Events about access records. The history has none of them, because all users read it. The audit log has
@@ -182,7 +195,7 @@ impl Domain for Accounts {
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, _: &State, event: &Event) {
-        // These events can change where tasks may be placed.
+        // A stored record can change where tasks may be placed.
         queue.needs_scheduling |= matches!(event, Event::AccessStored { .. });
     }
 }

@@ -1,4 +1,7 @@
 //! Tells whether a service is stopped, asleep, waking or running.
+//!
+//! A service is *asleep* if autoscaling has reduced it to zero tasks until it is needed again. It is *waking*
+//! while it could sleep and should run, but has no running task.
 
 use super::State;
 use crate::model::{Activity, Mode, Service, TaskState};

@@ -2,8 +2,9 @@
 //! services.
 //!
 //! A rule is checked when a task is placed. A running task that breaks a required rule of its own is replaced
-//! as in an update, so it continues until its successor has a node. Within a stack, the other service heeds
-//! the rule too. Rules of other stacks never steer a service, because they may come from other users.
+//! as in an update, so it continues until its successor has a node. Within a stack, the service that a rule
+//! names is placed with regard to that rule too. Rules of other stacks never steer a service, because they
+//! may come from other users.
 
 use super::{Candidate, NodeLoad, Reason, State};
 use crate::{
@@ -66,7 +67,9 @@ impl State {
         for rule in rules.iter().filter(|rule| rule.required) {
             let other = self.find_neighbour(service, rule);
             let problem = match rule.distance {
-                // The scheduler's `load` also has tasks that it only expects, so the state decides.
+                // The scheduler's `load` also has tasks that it only expects, and that may never come. So
+                // `Near` reads the state instead. The scheduler's `load` also has tasks that it only expects,
+                // so the state decides.
                 Distance::Near if !other.is_some_and(|other| self.has_wanted_task(other, node)) => "no task",
                 Distance::Far if other.is_some_and(|other| load.count_tasks(other.id) > 0) => "has a task",
                 Distance::Near | Distance::Far => continue,
@@ -74,8 +77,10 @@ impl State {
             let name = rule.resolve(&service.name);
             return Err(Reason::Affinity(format!("{problem} of {name} (affinity {rule})")));
         }
-        // The rule of another service must not keep a task from its data, or a global service from its node.
-        // That other service moves instead.
+        // The rest checks the `Far` rules of other services about this one. They must not keep a task from
+        // its data, or a global service from its node. In these cases, the other service moves instead. The
+        // rule of another service must not keep a task from its data, or a global service from its node. That
+        // other service moves instead.
         if candidate.template.container.writes_data() || matches!(candidate.slot, Slot::Node(_)) {
             return Ok(());
         }
@@ -87,8 +92,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether a task should move to another node, because its own breaks a required affinity of its
-    /// service. Jobs, and tasks that would not be started again, stay.
+    /// Returns whether a task should move, because its node breaks a required affinity of its service. Only
+    /// tasks of replicated services move, and only if their restart policy would start them again.
     #[must_use]
     pub fn breaks_affinity(&self, task: &Task) -> bool {
         if self.affinity_owners.is_empty() {
@@ -99,13 +104,17 @@ impl State {
             let Some(other) = self.find_neighbour(service, rule) else { return false };
             let is_there = self.has_wanted_task(other, node);
             match rule.distance {
-                // A service of another stack could follow the task for ever. So the task leaves it only if
-                // the rule is new.
+                // A service of another stack could follow the task from node to node for ever. So the task
+                // only moves away from such a service if the rule may be new, because the task has an older
+                // template. A service of another stack could follow the task for ever. So the task leaves it
+                // only if the rule is new.
                 Distance::Far => {
                     let is_new_rule = task.template_version != service.template_version;
                     is_there && (is_new_rule || other.name.stack == service.name.stack)
                 }
-                // Two services that follow each other would swap their nodes for ever.
+                // The task follows the other service only if that has left the node for good, and does not
+                // need this service in turn. Two services that follow each other would swap their nodes for
+                // ever. Two services that follow each other would swap their nodes for ever.
                 Distance::Near => {
                     !is_there
                         && self.has_moved_away(other, node)
@@ -137,7 +146,7 @@ impl State {
         needed
     }
 
-    /// Returns whether a service has a task on any node that is not stopping.
+    /// Returns whether a service has a task that has a node and is not stopping.
     pub(crate) fn has_placed_task(&self, service: &Service) -> bool {
         self.tasks_of(service.id).any(|task| task.is_wanted() && task.node.is_some())
     }
@@ -146,8 +155,8 @@ impl State {
         self.find_load(node).is_some_and(|load| load.count_wanted_tasks(service.id) > 0)
     }
 
-    /// Returns whether a service has tasks on other nodes, and none of its slots is between two tasks after
-    /// it was on `node`. Such a slot usually returns.
+    /// Returns whether a service has left `node` for good: it has tasks on nodes, and no slot that was last
+    /// on `node` is waiting for its next task. Such a slot usually returns to its node.
     fn has_moved_away(&self, service: &Service, node: NodeId) -> bool {
         let may_return = self.slots_of(service.id).any(|(_, tasks)| {
             let last = tasks.iter().rfind(|task| task.node.is_some());
