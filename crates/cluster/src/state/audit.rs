@@ -1,8 +1,8 @@
 //! The audit log and the settings of its server.
 //!
 //! The log is bounded in bytes. If it simply dropped its oldest entries, an attacker could erase the traces
-//! of others by flooding it with refused requests. So a full log first drops entries that exceed a share: of
-//! one caller's failures, of one caller's successes, and of all failures.
+//! of an attack by flooding it with refused requests. So a full log first drops entries that exceed a share:
+//! of one caller's failures, of one caller's successes, and of all failures.
 
 use super::{Outcome, Rejection, State, domain::Domain, redaction::redact_text};
 use crate::{
@@ -17,10 +17,11 @@ use std::{collections::BTreeMap, sync::Arc};
 pub const MAX_AUDIT_BYTES: usize = 4 << 20;
 /// Size to which a full log is reduced. Dropping many entries at once keeps the work for each entry small.
 const REDUCED_BYTES: usize = MAX_AUDIT_BYTES / 8 * 7;
-/// Sizes above which entries are dropped before older ones of others: the successes of one caller, the
-/// failures of one caller, and all failures. All callers without a name count as one.
+/// Share of one caller's successes. All callers without a name count as one.
 const SUCCESS_SHARE: usize = MAX_AUDIT_BYTES / 2;
+/// Share of one caller's failures.
 const FAILURE_SHARE: usize = MAX_AUDIT_BYTES / 32;
+/// Share of the failures of all callers.
 const ALL_FAILURES_SHARE: usize = MAX_AUDIT_BYTES / 4;
 /// Size that is counted for the numbers and field names of an entry.
 const ENTRY_OVERHEAD: usize = 48;
@@ -33,6 +34,7 @@ pub(super) struct AuditLog {
     pub(super) server: Option<Arc<AuditServer>>,
 }
 
+/// Returns the bytes with which an entry counts for the limits.
 fn measure(entry: &AuditEntry) -> usize {
     let texts = [&entry.user, &entry.address, &entry.action, &entry.stack, &entry.object, &entry.detail];
     ENTRY_OVERHEAD + texts.iter().map(|text| text.len()).sum::<usize>()
@@ -51,7 +53,9 @@ impl AuditLog {
     }
 
     pub(super) fn push(&mut self, at: Timestamp, entry: AuditEntry) {
-        // The newest entry always stays, so that no number is used twice.
+        // The number follows that of the newest entry. The log always has that entry, because each reduction
+        // is followed by a new one, so no number is used twice. The newest entry always stays, so that no
+        // number is used twice.
         let sequence = self.records.last().map_or(0, |last| last.sequence) + 1;
         if self.bytes + measure(&entry) > MAX_AUDIT_BYTES {
             self.reduce();
@@ -59,6 +63,7 @@ impl AuditLog {
         self.restore(Arc::new(AuditRecord { sequence, at, entry }));
     }
 
+    /// Appends a record that has its number already, such as one from a snapshot.
     pub(super) fn restore(&mut self, record: Arc<AuditRecord>) {
         self.bytes += measure(&record.entry);
         self.records.push_back(record);
@@ -138,7 +143,11 @@ impl State {
         sequence: u64,
     ) -> impl DoubleEndedIterator<Item = Arc<AuditRecord>> + use<> {
         let position = self.audit.records.binary_search_by(|record| record.sequence.cmp(&sequence));
-        self.audit.records.skip(position.map_or_else(|missing| missing, |found| found + 1)).into_iter()
+        let first = match position {
+            Ok(index) => index + 1,
+            Err(next_higher) => next_higher,
+        };
+        self.audit.records.skip(first).into_iter()
     }
 
     /// Returns the number of the newest entry of the audit log; 0 if there is none.

@@ -1,4 +1,4 @@
-//! Settings and events of rebalancing.
+//! Settings and events of rebalancing, which moves running tasks to better nodes.
 
 use super::{
     State,
@@ -8,7 +8,7 @@ use super::{
 use crate::{event::Event, model::BalanceSettings};
 
 impl State {
-    /// Returns what the cluster does by itself about the load of its nodes.
+    /// Returns the settings for automatic rebalancing.
     #[must_use]
     pub fn balance_settings(&self) -> BalanceSettings {
         self.cluster.as_ref().map(|info| info.balance).unwrap_or_default()
@@ -22,7 +22,9 @@ impl Domain for Balance {
     fn apply(&self, state: &mut State, event: &Event) {
         match event {
             Event::BalanceSet { settings } => {
-                state.cluster.iter_mut().for_each(|info| info.balance = *settings);
+                if let Some(info) = &mut state.cluster {
+                    info.balance = *settings;
+                }
             }
             Event::TaskRebalancing { id, .. } => change(&mut state.tasks, id, |task| task.rebalances = true),
             _ => {}

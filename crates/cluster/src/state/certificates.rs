@@ -10,8 +10,8 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{
-        AccessKind, AccessRecord, AccessValue, AccountKind, CertificateHolder, HolderRole, NodeState,
-        Rotation,
+        AccessKind, AccessRecord, AccessValue, Account, AccountKind, CertificateHolder, HolderRole,
+        NodeState, Rotation,
     },
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -25,7 +25,7 @@ pub struct KnownIdentity<'a> {
     pub name: &'a str,
     /// Time since which the cluster knows it.
     pub created: Timestamp,
-    /// Its record, if it has one.
+    /// Its record, if it has one. Only registries and admins have a record outside of a rotation.
     pub holder: Option<&'a CertificateHolder>,
     /// True if the end of the running rotation would lock it out.
     pub needs_new_authority: bool,
@@ -82,6 +82,8 @@ impl State {
         record.is_some_and(|record| self.has_missed_rotation(HolderRole::User, id, find_admission(record)))
     }
 
+    /// Returns whether the last rotation has locked out an identity that got its present credentials at
+    /// `admitted`. New credentials change that time, and so end the lockout.
     fn has_missed_rotation(&self, role: HolderRole, id: &str, admitted: Timestamp) -> bool {
         self.cluster.as_ref().and_then(|info| info.locked_out.get(&role)?.get(id)) == Some(&admitted)
     }
@@ -89,57 +91,47 @@ impl State {
     /// Returns the controllers, nodes, registries, admins and accounts.
     #[must_use]
     pub fn list_identities(&self) -> Vec<KnownIdentity<'_>> {
-        let describe = |role, id: &str, name, created| {
-            let holder = self.certificate_holder(role, id).map(Arc::as_ref);
-            let needs_new_authority =
-                self.rotation().is_some() && holder.is_none_or(|holder| !holder.has_new_authority);
-            let is_locked_out = self.has_missed_rotation(role, id, created);
-            KnownIdentity {
-                role,
-                name,
-                created,
-                holder,
-                needs_new_authority,
-                is_locked_out,
-                id: id.to_owned(),
-                admitted: created,
-            }
-        };
         let mut identities = Vec::new();
         for controller in self.controllers() {
-            identities.push(describe(
+            let id = controller.id.to_string();
+            identities.push(self.describe_identity(
                 HolderRole::Controller,
-                &controller.id.to_string(),
+                &id,
                 &controller.name,
                 controller.joined,
             ));
         }
         for node in self.nodes() {
-            let mut identity = describe(HolderRole::Agent, &node.id.to_string(), &node.name, node.joined);
-            // It may have got the new authority without confirming that.
-            identity.is_locked_out &= node.status.state != NodeState::Ready;
+            let mut identity =
+                self.describe_identity(HolderRole::Agent, &node.id.to_string(), &node.name, node.joined);
+            // A ready node is evidently not locked out. It has got the new authority without confirming that.
+            if node.status.state == NodeState::Ready {
+                identity.is_locked_out = false;
+            }
             identities.push(identity);
         }
+        // The revocable roles are registries and admins, which the state knows only by their records.
         for holder in self.certificate_holders().filter(|holder| holder.role.is_revocable()) {
-            let mut identity = describe(holder.role, &holder.id, &holder.id, holder.created);
-            // A controller renews an `admin.json` that nobody has used yet.
-            identity.needs_new_authority &= holder.revoked.is_none() && holder.used.is_some();
-            identity.is_locked_out &= holder.revoked.is_none() && holder.used.is_none();
+            let mut identity = self.describe_identity(holder.role, &holder.id, &holder.id, holder.created);
+            let is_valid = holder.revoked.is_none();
+            // A rotation does not wait for a certificate that nobody has used, such as a new `admin.json`,
+            // which a controller renews itself.
+            identity.needs_new_authority &= is_valid && holder.used.is_some();
+            // `finish_rotation` clears `used` for those that it locks out, so a later use shows new
+            // credentials.
+            identity.is_locked_out &= is_valid && holder.used.is_none();
             identities.push(identity);
         }
         for record in self.access_records(AccessKind::Account) {
             let AccessValue::Account(account) = &record.value else { continue };
-            let mut identity = describe(HolderRole::User, &account.id, &record.name, record.created);
+            let mut identity =
+                self.describe_identity(HolderRole::User, &account.id, &record.name, record.created);
+            // The text of a token names its authority, so a new certificate does not help a token.
+            let depends_on_old_authority = identity.needs_new_authority || account.kind == AccountKind::Token;
             // Only an account from before the rotation that still has access can be locked out by it.
-            let is_older = self.rotation().is_some_and(|rotation| record.created < rotation.started);
-            // The text of a token names its authority, so a new certificate does not help it.
-            identity.needs_new_authority |= account.kind == AccountKind::Token;
-            identity.needs_new_authority &=
-                is_older && account.expires.is_none_or(|expires| expires > self.now);
-            // A user whose code has expired has no access to lose.
-            let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
-            identity.needs_new_authority &=
-                self.level < Level::SIXTH || code_end.is_none_or(|end| end > self.now);
+            let predates_rotation = self.rotation().is_some_and(|rotation| record.created < rotation.started);
+            identity.needs_new_authority =
+                depends_on_old_authority && predates_rotation && self.has_unexpired_access(account);
             identity.admitted = find_admission(record);
             identity.is_locked_out = self.is_account_locked_out(&account.id);
             identities.push(identity);
@@ -147,11 +139,43 @@ impl State {
         identities
     }
 
+    /// Describes an identity by the rules that all roles share. `list_identities` adds the exceptions of each
+    /// role.
+    fn describe_identity<'a>(
+        &'a self,
+        role: HolderRole,
+        id: &str,
+        name: &'a str,
+        created: Timestamp,
+    ) -> KnownIdentity<'a> {
+        let holder = self.certificate_holder(role, id).map(Arc::as_ref);
+        KnownIdentity {
+            role,
+            name,
+            created,
+            holder,
+            needs_new_authority: self.rotation().is_some()
+                && holder.is_none_or(|holder| !holder.has_new_authority),
+            is_locked_out: self.has_missed_rotation(role, id, created),
+            id: id.to_owned(),
+            admitted: created,
+        }
+    }
+
+    /// Returns whether an account has access to lose: it has not expired, and neither has the code with which
+    /// its user logs in for the first time. The code only counts from feature level 6 on.
+    fn has_unexpired_access(&self, account: &Account) -> bool {
+        let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
+        account.expires.is_none_or(|expires| expires > self.now)
+            && (self.level < Level::SIXTH || code_end.is_none_or(|end| end > self.now))
+    }
+
     pub(super) fn insert_holder(&mut self, holder: Arc<CertificateHolder>) {
         self.holders.entry(holder.role).or_default().insert(holder.id.clone(), holder);
     }
 
-    /// Replaces the authority, and deletes what only the rotation needed.
+    /// Replaces the authority, records who is locked out (from feature level 6 on), and deletes the records
+    /// that only the rotation needed.
     pub(super) fn finish_rotation(&mut self) {
         let mut locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>> = BTreeMap::new();
         for identity in self.list_identities() {
@@ -162,6 +186,7 @@ impl State {
         let Some(info) = &mut self.cluster else { return };
         let Some(rotation) = info.rotation.take() else { return };
         info.locked_out = locked_out;
+        // Docker's API derives the cluster's id from the first authority, so its hash is kept.
         if info.first_authority.is_empty() {
             info.first_authority = rotation.authority.replaced_hash;
         }
@@ -171,7 +196,9 @@ impl State {
         for holder in
             holders.values().flat_map(imbl::OrdMap::values).filter(|holder| holder.role.is_revocable())
         {
-            // Whoever has missed the rotation is locked out, so the next one need not wait for it.
+            // Whoever has missed the rotation is locked out. Its certificate counts as unused, so that the
+            // next rotation does not wait for it. Whoever has missed the rotation is locked out, so the next
+            // one need not wait for it.
             let used = if holder.has_new_authority { holder.used.clone() } else { None };
             self.insert_holder(Arc::new(CertificateHolder {
                 has_new_authority: false,

@@ -10,6 +10,10 @@
 //! * Later changes that still *wait* for a returning service are undone, and a new service of such a change
 //!   is removed.
 //!
+//! To *return* means to be rolled back. An update is *open* until it has completed or is rolled back. A
+//! *one-shot* runs to completion once for each version, such as a migration. A job that *has runs* is started
+//! by a schedule or on request, and not by a change.
+//!
 //! `handlers/services/changes.rs` turns the result into events.
 
 use super::{
@@ -36,6 +40,7 @@ pub(crate) struct JointRollback<'a> {
 /// unfinished.
 pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline> {
     let version = service.template_version;
+    // A job that a rollback has restored without running it (`skips_run`) counts as completed.
     if service.skips_run() || has_finished(state, service) {
         Some(Baseline::Completed(version))
     } else if service.spec.has_runs() {
@@ -43,7 +48,9 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
     } else if service.has_open_update() || is_one_shot(state, service) {
         None
     } else {
-        // A service that wakes has no records of its earlier tasks.
+        // A new service that has never started has no baseline. A service that wakes from zero tasks looks
+        // the same, because its earlier tasks are gone, so `has_slept` tells them apart. A service that wakes
+        // has no records of its earlier tasks.
         let has_never_started = service.change.baseline == Baseline::Absent
             && !service.scaling.has_slept
             && is_waiting(state, service);
@@ -54,6 +61,7 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
 /// Returns whether a job has done its part of a change that other services have not finished. If they return,
 /// the job returns as far as they do.
 pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
+    // The job needs a baseline to which it can return without being run again.
     // Without an earlier run, a rollback would have to run the job.
     let has_baseline = match job.change.baseline {
         Baseline::Completed(_) => true,
@@ -71,12 +79,17 @@ pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
 pub(crate) fn choose_rollback_version(state: &State, failed: &Service, previous: u64) -> u64 {
     let abandoned = list_abandoned_updates(state, failed);
     let earlier = find_version_before(failed, &abandoned).or_else(|| find_shared_baseline(state, failed));
-    earlier.filter(|version| *version != failed.template_version).unwrap_or(previous)
+    match earlier {
+        Some(version) if version != failed.template_version => version,
+        _ => previous,
+    }
 }
 
-/// Returns the baseline of `failed` if it has several unfinished changes, and another service gives up more
-/// than the last of them. A canary runs beside the tasks of an unfinished update, and would return only to
-/// their version.
+/// Returns the baseline of `failed` if the joint rollback undoes more than the last change of `failed`:
+/// another service gives up one of the earlier changes too, or returns to a version before its own baseline.
+///
+/// This matters for a canary that runs beside the tasks of an unfinished update. By itself, it would return
+/// only to their version.
 fn find_shared_baseline(state: &State, failed: &Service) -> Option<u64> {
     let (_, earlier_changes) = failed.change.numbers.split_last()?;
     let baseline = failed.change.baseline.version()?;
@@ -97,6 +110,7 @@ fn list_abandoned_updates<'a>(state: &'a State, failed: &'a Service) -> Vec<&'a 
         Vec::from_iter(state.services_of(&failed.name.stack).map(|other| &**other).filter(|other| {
             other.id != failed.id && other.has_open_update() && !may_have_converted_data(state, other, failed)
         }));
+    // Breadth-first search: each abandoned update draws in the open updates that share a change with it.
     let mut abandoned = vec![failed];
     let mut position = 0;
     while let Some(&service) = abandoned.get(position) {
@@ -110,13 +124,15 @@ fn list_abandoned_updates<'a>(state: &'a State, failed: &'a Service) -> Vec<&'a 
 /// updates give up. The search ends at the first change that stays, because later versions build on it.
 fn find_version_before(service: &Service, abandoned: &[&Service]) -> Option<u64> {
     let writes_data = service.writes_data(service.change.baseline.version()?);
-    // The rule of `may_have_converted_data` applies, because the baseline has run.
-    let leads_back = |other: &Service| !writes_data || has_same_image(service, other);
+    // The service has already run with its baseline, and may have converted its data. So, as in
+    // `may_have_converted_data`, a service with data only returns with an abandoned update of the same image.
+    let may_return_with = |other: &Service| !writes_data || has_same_image(service, other);
+    let is_given_up = |number: u64| {
+        abandoned.iter().any(|other| other.change.numbers.contains(&number) && may_return_with(other))
+    };
+    // Walk back from the newest finished change, as long as the template before it is still stored.
     let undone = service.change.finished.iter().rev().take_while(|finished| {
-        service.templates.contains_key(&finished.previous_version)
-            && abandoned
-                .iter()
-                .any(|other| other.change.numbers.contains(&finished.number) && leads_back(other))
+        service.templates.contains_key(&finished.previous_version) && is_given_up(finished.number)
     });
     undone.last().map(|finished| finished.previous_version)
 }
@@ -128,43 +144,18 @@ fn has_same_image(service: &Service, other: &Service) -> bool {
 /// Returns what has to follow if `failed` gives up its unfinished change.
 pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
     let abandoned = list_abandoned_updates(state, failed);
-    let Some(first) = abandoned.iter().filter_map(|service| service.change.numbers.first()).min() else {
-        return JointRollback::default();
-    };
-    // Among the services that were changed since the first abandoned change, those of an abandoned change
-    // return.
-    let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
-    let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
-    let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
-        other.rollout.is_some()
-            && abandoned.iter().any(|service| other.change.overlaps(&service.change))
-            && !may_have_converted_data(state, other, failed)
-    });
-    // A service that keeps its new version must not lose the versions that it was started with.
-    let staying = others.iter().filter(|other| !other.spec.mode.is_job() && !is_waiting(state, other));
-    let needed: BTreeSet<ServiceId> = staying.flat_map(|other| state.list_needed_services(other)).collect();
-    returning.retain(|other| !needed.contains(&other.id) || is_waiting(state, other));
-    // Later changes that still wait were declared for the versions that go away.
-    others.retain(|other| is_waiting(state, other));
-    loop {
-        let depends_on =
-            |other: &Service, leaving: &Service| other.spec.depends_on.contains_key(&*leaving.name.service);
-        let position = others.iter().position(|other| {
-            depends_on(other, failed) || returning.iter().any(|leaving| depends_on(other, leaving))
-        });
-        let Some(position) = position else { break };
-        returning.push(others.remove(position));
-    }
-    // Choose the version of each returning service. A service without a rollout is new, and is removed.
     let mut plan = JointRollback::default();
-    for service in returning {
+    for service in list_returning_services(state, failed, &abandoned) {
         match &service.rollout {
             Some(rollout) => {
                 let baseline = service.change.baseline.version().unwrap_or(rollout.from);
                 let to = find_version_before(service, &abandoned).unwrap_or(baseline);
-                plan.restored.extend((to != service.template_version).then_some((service, to)));
+                if to != service.template_version {
+                    plan.restored.push((service, to));
+                }
             }
-            // A service that has slept has run before.
+            // A service without a rollout has no earlier version, so it is removed. But it stays if it has
+            // been in use: autoscaling has changed it, or it is a job with several executions.
             None if service.scaling.changes.is_empty() && service.executions.len() <= 1 => {
                 plan.removed.push(service);
             }
@@ -174,8 +165,51 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
     plan
 }
 
-/// Returns whether the new version of a server has had access to its data, which the old version may no
-/// longer read. That risk is taken only for a server with the image that has failed.
+/// Returns the other services of the stack that give up their changes together with `failed`.
+fn list_returning_services<'a>(
+    state: &'a State,
+    failed: &Service,
+    abandoned: &[&Service],
+) -> Vec<&'a Service> {
+    let Some(first_abandoned) = abandoned.iter().filter_map(|service| service.change.numbers.first()).min()
+    else {
+        return Vec::new();
+    };
+    // 1. Only services that were changed since the first abandoned change are concerned. Those that an
+    //    abandoned change has updated return, unless they may have converted their data.
+    let is_recent = |other: &&Service| {
+        other.id != failed.id && other.change.numbers.last().is_some_and(|last| last >= first_abandoned)
+    };
+    let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
+    let (mut returning, others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
+        other.rollout.is_some()
+            && abandoned.iter().any(|service| other.change.overlaps(&service.change))
+            && !may_have_converted_data(state, other, failed)
+    });
+    let (mut waiting, staying): (Vec<&Service>, Vec<&Service>) =
+        others.into_iter().partition(|other| is_waiting(state, other));
+    // 2. A long-running service that keeps its new version was started with the new versions of the services
+    //    that it needs. So these stay too, unless they have not started yet.
+    let long_running = staying.iter().filter(|other| !other.spec.mode.is_job());
+    let needed: BTreeSet<ServiceId> =
+        long_running.flat_map(|other| state.list_needed_services(other)).collect();
+    returning.retain(|other| !needed.contains(&other.id) || is_waiting(state, other));
+    // 3. A service that still waits for a returning service was declared for a version that goes away. So it
+    //    returns too, which can draw in further waiting services.
+    let depends_on =
+        |other: &Service, leaving: &Service| other.spec.depends_on.contains_key(&*leaving.name.service);
+    while let Some(position) = waiting.iter().position(|other| {
+        depends_on(other, failed) || returning.iter().any(|leaving| depends_on(other, leaving))
+    }) {
+        returning.push(waiting.remove(position));
+    }
+    returning
+}
+
+/// Returns whether a service must stay, because its new version may have converted its data to a format that
+/// the old version cannot read. That concerns long-running services that write data and have started.
+///
+/// A service with the same image as `failed` is excepted: the risk is taken, because that image has failed.
 fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
     if !service.writes_data(service.template_version) || has_same_image(service, failed) {
         return false;
@@ -188,6 +222,7 @@ fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -
 /// node yet.
 fn is_waiting(state: &State, service: &Service) -> bool {
     let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
+    // Stopped tasks from before the rollout belong to an earlier use of the same template, and do not count.
     let is_current = |task: &Task| {
         service.has_equivalent_templates(task.template_version, service.template_version)
             && (task.is_wanted() || task.created >= started)

@@ -14,7 +14,9 @@ use crate::{
 
 pub(super) fn redact_cluster(info: &mut ClusterInfo) {
     redact_text(&mut info.ca_key);
-    info.rotation.iter_mut().for_each(|rotation| redact_text(&mut rotation.authority.ca_key));
+    if let Some(rotation) = &mut info.rotation {
+        redact_text(&mut rotation.authority.ca_key);
+    }
 }
 
 pub(super) fn redact_token(token: &mut Token) {
@@ -47,7 +49,9 @@ impl Domain for Cluster {
                 }
             }
             Event::SubnetPoolSet { pool } => {
-                state.cluster.iter_mut().for_each(|info| info.subnet_pool = Some(*pool));
+                if let Some(info) = &mut state.cluster {
+                    info.subnet_pool = Some(*pool);
+                }
             }
             _ => {}
         }
@@ -82,12 +86,12 @@ impl Domain for Cluster {
     }
 }
 
-fn describe_controller(state: &State, now: &Controller) -> Content {
-    let votes = state.controller(now.id).map(|before| before.votes);
-    let action = match (votes, now.votes) {
+fn describe_controller(state: &State, recorded: &Controller) -> Content {
+    let voted_before = state.controller(recorded.id).map(|before| before.votes);
+    let action = match (voted_before, recorded.votes) {
         (Some(true), false) => "demoted",
         (Some(false), true) => "promoted",
         _ => "recorded",
     };
-    Content::new("controller", &now.name, action, &now.address)
+    Content::new("controller", &recorded.name, action, &recorded.address)
 }

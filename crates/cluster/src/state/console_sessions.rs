@@ -19,7 +19,7 @@ impl State {
         let settings = self.proxy_settings();
         match (settings.console_host.as_str(), settings.options.https_port) {
             ("", _) => None,
-            // Without a port for HTTPS, a load balancer ends TLS.
+            // Port 0 means that the proxies serve no HTTPS. A load balancer then terminates TLS at port 443.
             (host, 0 | 443) => Some(format!("https://{host}")),
             (host, port) => Some(format!("https://{host}:{port}")),
         }

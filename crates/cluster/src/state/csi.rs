@@ -1,4 +1,5 @@
-//! Queries about CSI drivers and their volumes.
+//! Queries about CSI (Container Storage Interface) drivers and their volumes. A driver runs as ordinary
+//! services, which declare its name and their role.
 
 use super::State;
 use crate::model::{CsiRole, Service, Task, Volume, expand::has_placeholder};
@@ -31,6 +32,7 @@ impl State {
     #[must_use]
     pub fn list_csi_users(&self) -> CsiUsers<'_> {
         let find_csi = |name: &str| self.volume(name).filter(|volume| volume.csi.is_some());
+        // This filter only saves time. A name with a placeholder may expand to a CSI volume, so it passes.
         let services = self.services().filter(|service| {
             let mut names =
                 service.templates.values().flat_map(|template| template.spec.container.volume_names());
@@ -52,7 +54,8 @@ impl State {
         self.volumes().filter(move |volume| volume.csi.is_some() && volume.spec.driver == driver)
     }
 
-    /// Returns the CSI volumes whose driver needs a secret, at the latest to delete them.
+    /// Returns the CSI volumes that name a secret. Their driver still needs the secret, at least to delete
+    /// them.
     pub(crate) fn csi_volumes_with_secret(&self, secret: &str) -> impl Iterator<Item = &Arc<Volume>> {
         self.volumes().filter(move |volume| {
             let mut secrets = volume.spec.csi.iter().flat_map(|spec| spec.secrets.values());
@@ -65,6 +68,7 @@ impl State {
 /// Docker plugin. It means a CSI driver if a service declares a driver of that name (`is_declared`), unless
 /// the Docker plugin already has the volume.
 pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
+    // A Docker plugin has the volume if it is on a node already, or is global (available on all nodes).
     let is_driver_undecided = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
     volume.csi.is_some() || volume.spec.csi.is_some() || (is_driver_undecided && is_declared())
 }

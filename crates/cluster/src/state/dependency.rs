@@ -7,7 +7,9 @@
 //! * *baseline*: the version that a service had reached before its unfinished changes;
 //! * *one-shot*: a service that runs to completion once for each version, such as a migration;
 //! * *restored*: returned by a rollback to a version that has run before;
-//! * *untried*: a version that was replaced before any of its tasks had started.
+//! * *untried*: a version that was replaced before any of its tasks had started;
+//! * a job *has runs* if a schedule or a request starts it, and not a change of its spec;
+//! * a job *skips its run* if a rollback has restored it: it counts as completed without running.
 
 use super::State;
 use crate::{
@@ -39,39 +41,50 @@ pub fn find_unmet(state: &State, service: &Service) -> Option<String> {
 /// dependencies.
 #[must_use]
 pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) -> Option<String> {
+    // A job that skips its run has nothing to wait for. A global job still runs on nodes that join later.
     if service.skips_run() && !service.spec.mode.is_global() {
         return None;
     }
-    // The rollback is about to replace this task, and its migration may have failed.
+    // The rollback is about to replace the tasks of an untried version. They must not start meanwhile,
+    // because the migration that they depend on may have failed.
     if !service.spec.depends_on.is_empty()
         && is_restored(state, service)
         && is_untried(state, service, version)
     {
         return Some("waiting for the rollback".to_owned());
     }
-    service.spec.depends_on.iter().find_map(|(short_name, dependency)| {
-        let name = ServiceName::new(&service.name.stack, short_name);
-        let Some(other) = state.service_named(&name) else {
-            return dependency
-                .required
-                .then(|| format!("waiting for {short_name}: there is no such service"));
-        };
-        // The runs of a job that a rollback has restored may have been waiting for the very first migration.
-        let awaits_first_run =
-            service.spec.has_runs() && other.change.baseline == Baseline::Absent && other.rollout.is_some();
-        if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
-            return None;
-        }
-        // A rollback has the order of an update.
-        if service.is_rolling_back() && other.is_rolling_back() {
-            return Some(format!("waiting for {short_name} to be rolled back"));
-        }
-        let versions = select_versions(state, service, version, other);
-        Some(format!(
-            "waiting for {short_name} {}",
-            find_unmet_condition(state, other, *dependency, versions)?
-        ))
-    })
+    let mut dependencies = service.spec.depends_on.iter();
+    dependencies
+        .find_map(|(short_name, dependency)| find_wait_for(state, service, version, short_name, *dependency))
+}
+
+/// Returns why this template version of `service` waits for one dependency, the service `short_name` of its
+/// stack.
+fn find_wait_for(
+    state: &State,
+    service: &Service,
+    version: u64,
+    short_name: &str,
+    dependency: Dependency,
+) -> Option<String> {
+    let name = ServiceName::new(&service.name.stack, short_name);
+    let Some(other) = state.service_named(&name) else {
+        return dependency.required.then(|| format!("waiting for {short_name}: there is no such service"));
+    };
+    // A restored version has run before, so it does not wait for a one-shot again. But a job that has runs
+    // may never have run, if it has been waiting for the very first migration.
+    let awaits_first_run =
+        service.spec.has_runs() && other.change.baseline == Baseline::Absent && other.rollout.is_some();
+    if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
+        return None;
+    }
+    // As in an update, dependencies go first in a rollback.
+    if service.is_rolling_back() && other.is_rolling_back() {
+        return Some(format!("waiting for {short_name} to be rolled back"));
+    }
+    let versions = select_versions(state, service, version, other);
+    let condition = find_unmet_condition(state, other, dependency, versions)?;
+    Some(format!("waiting for {short_name} {condition}"))
 }
 
 /// Returns whether a rollback has led a service to a version that has run before.
@@ -96,10 +109,14 @@ fn select_versions(state: &State, service: &Service, version: u64, other: &Servi
     let has_worked = version != service.template_version
         && service.change.baseline != Baseline::Absent
         && !is_untried(state, service, version);
-    let is_declared_later =
-        other.change.numbers.first().is_some_and(|first| service.change.numbers.last() >= Some(first));
+    // Changes are numbered in their order. `service` was declared for the newest version of `other` if it was
+    // last changed with or after the first change of `other` since its baseline.
+    let is_declared_later = match (service.change.numbers.last(), other.change.numbers.first()) {
+        (Some(own_last), Some(other_first)) => own_last >= other_first,
+        _ => false,
+    };
     let is_new = !has_worked && (service.has_open_update() || is_declared_later);
-    // Below this level, the state does not tell the order of changes.
+    // Below feature level 7, the state does not record the order of changes, so every version counts as new.
     if is_new || state.level() < Level::SEVENTH { Versions::Newest } else { Versions::Any }
 }
 
@@ -126,11 +143,14 @@ pub(crate) fn has_finished(state: &State, service: &Service) -> bool {
     }
 }
 
+/// Returns whether a service can be complete: it has no runs, and its tasks are not restarted after a
+/// successful exit.
 fn may_complete(service: &Service) -> bool {
     let spec = &service.spec;
     !spec.has_runs() && (spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any)
 }
 
+/// Returns the entries of `depends_on` with which other services wait for the completion of `service`.
 fn list_completion_conditions<'a>(
     state: &'a State,
     service: &'a Service,
@@ -141,8 +161,8 @@ fn list_completion_conditions<'a>(
     conditions.filter(|dependency| dependency.condition == Condition::Completed)
 }
 
-/// Returns the tasks of a service that can meet a condition. The tasks of a job's earlier runs are being
-/// removed.
+/// Returns the tasks of a service that can meet a condition. Tasks that are being removed, such as those of a
+/// job's earlier runs, are left out.
 fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Vec<&'a Arc<Task>> {
     let all = service.templates.keys().copied();
     let accepted: BTreeSet<u64> = all
@@ -156,8 +176,10 @@ fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Ve
         .collect()
 }
 
-/// Returns the condition of `dependency` that `service`, on which another service depends, does not meet yet.
-/// An optional dependency blocks nothing once `service` has failed permanently or its update is paused.
+/// Returns what a dependent still waits for, such as "to be healthy". Here, `service` is the dependency.
+///
+/// With `Versions::Newest`, a met condition is not enough: the update of `service` has to end too. An
+/// optional dependency blocks nothing once `service` has failed permanently or its update is paused.
 fn find_unmet_condition(
     state: &State,
     service: &Service,
@@ -167,7 +189,8 @@ fn find_unmet_condition(
     let has_completed_before = versions == Versions::Any
         && matches!(service.change.baseline, Baseline::Completed(_))
         && is_one_shot(state, service);
-    // The next execution of a job with a schedule may be months away.
+    // Nobody waits for a job that has runs, because its next run may be months away, nor for a job that
+    // counts as completed. The next execution of a job with a schedule may be months away.
     if service.spec.has_runs() || service.skips_run() || has_completed_before {
         return None;
     }
@@ -193,20 +216,20 @@ fn find_unmet_condition(
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned)
             || (task.is_final() && state.is_interrupted(task))
     });
+    // A failure is only permanent if no other task is still meant to run.
     let has_wanted_task = tasks.iter().any(|task| task.is_wanted());
     match failed {
-        Some(_) if !has_wanted_task && !dependency.required => None,
         Some(task) if !has_wanted_task => {
             let reason =
                 if task.status.message.is_empty() { task.status.state.name() } else { &*task.status.message };
-            Some(format!("{goal}: it has failed ({reason})"))
+            dependency.required.then(|| format!("{goal}: it has failed ({reason})"))
         }
         _ => Some(goal.to_owned()),
     }
 }
 
-/// Returns whether the service is declared with no tasks. One that sleeps is worth waiting for, because its
-/// dependents wake it.
+/// Returns whether the service is declared with no tasks. A service that autoscaling has put to sleep does
+/// not count, because its dependents wake it.
 fn is_scaled_to_zero(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. })
         && !service.spec.is_asleep()
@@ -225,8 +248,9 @@ fn is_healthy(service: &Service, tasks: &[&Arc<Task>]) -> bool {
 fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     let complete = |task: &&&Arc<Task>| task.status.state == TaskState::Complete;
     let mut slots: BTreeSet<Slot> = tasks.iter().filter(complete).map(|task| task.slot).collect();
-    // A service that has returned to an earlier version runs it again, and still has the records of the first
-    // time.
+    // A service that has returned to an earlier version runs it again, and still has the completed tasks of
+    // the first time. So a slot with a task that is yet to run is not complete. A service that has returned
+    // to an earlier version runs it again, and still has the records of the first time.
     for task in tasks.iter().filter(|task| task.is_wanted() && may_complete(service)) {
         slots.remove(&task.slot);
     }

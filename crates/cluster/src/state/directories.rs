@@ -1,6 +1,9 @@
-//! Bind-mounted directories that belong to slots, and the check that a task runs on the node of its
-//! directories. Only tasks of replicated services have such directories. A global service uses the
-//! directories of each node, and a run stays on its node.
+//! Ties slots to the nodes that have their bind-mounted directories.
+//!
+//! A task that writes to a bind mount leaves its data on its node. So the state records the directory for the
+//! task's slot, and later tasks of the slot must run on the same node. Only replicated services have such
+//! records: a global service uses the directories of each node, and a *run* (a container of `wharf run` or
+//! `docker run`) never changes its node.
 
 use super::{Candidate, DirectoryElsewhere, Reason, ReconcileQueue, State, domain::Domain};
 use crate::{
@@ -73,7 +76,8 @@ impl State {
         }
     }
 
-    /// Adds a directory to the state and its index. No other node may have it.
+    /// Adds a directory to the state and its index. The caller must release an earlier record with the same
+    /// key.
     pub(super) fn restore_directory(&mut self, directory: Arc<SlotDirectory>) {
         self.node_directories.insert((directory.node, directory.key.clone()));
         self.directories.insert(directory.key.clone(), directory);
@@ -93,6 +97,7 @@ impl State {
         let container = &candidate.template.container;
         // This check runs for each pair of a task and a node, and most tasks have no directories.
         let has_directories = !self.directories.is_empty() && container.data_directories().next().is_some();
+        // Tests activate the bug to prove that the simulation detects it.
         if !has_directories || planted_bugs::is_active(Bug::DirectoriesIgnored) {
             return Ok(());
         }
@@ -106,6 +111,7 @@ impl State {
         }
     }
 
+    /// Returns the reason for rejecting the node `checked`, which does not have `directory`.
     pub(crate) fn describe_directory(&self, directory: &SlotDirectory, checked: &Node) -> Reason {
         let path = self.directory_path(directory);
         let slot = directory.key.slot_name();
@@ -152,7 +158,7 @@ impl Domain for Directories {
     }
 }
 
-/// Records that the directory `key` of `id` belongs to its slot, and no directory of another node.
+/// Records that the directory `key` is on the node `id`. This replaces a record for another node.
 fn assign(state: &mut State, key: &DirectoryKey, id: NodeId, evidence: DirectoryEvidence) {
     let Some(node) = state.node(id) else { return };
     let node_name = node.name.as_str().into();

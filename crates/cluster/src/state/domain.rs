@@ -32,8 +32,11 @@ pub(crate) trait Domain {
         false
     }
 
-    /// Returns the stack whose roles apply to the record, if its object exists and has a name that does not
-    /// tell the stack. Another stack may later give the same name to an object of its own.
+    /// Returns the stack that owns the object `_name` of the event's history record. The stack's roles decide
+    /// who may read the record. `None` if the object does not exist, or if its name contains the stack.
+    ///
+    /// The owner is stored in the record, because another stack may later give the same name to an object of
+    /// its own.
     fn find_owner<'a>(&self, _: &'a State, _: &Event, _name: &str) -> Option<&'a str> {
         None
     }
@@ -47,7 +50,11 @@ pub(crate) trait Domain {
 pub fn apply(state: &mut State, event: &Event) {
     let domain = event.find_domain();
     // The history needs the state before the event, such as the name of an object that is removed.
-    let Some(mut content) = domain.describe(state, event) else { return domain.apply(state, event) };
+    let Some(mut content) = domain.describe(state, event) else {
+        domain.apply(state, event);
+        return;
+    };
+    // Records have an owner from feature level 6 on, and are merged from level 4 on.
     let find_owner = |state: &State| {
         if state.level < Level::SIXTH {
             return None;
@@ -57,7 +64,7 @@ pub fn apply(state: &mut State, event: &Event) {
     let owner = find_owner(state);
     let is_repeatable = state.level >= Level::FOURTH && domain.is_repeatable(state, event);
     domain.apply(state, event);
-    // A new object exists only now.
+    // A removed object has its owner only before the event, and a new object only after it.
     content.stack = owner.or_else(|| find_owner(state));
     if is_repeatable {
         state.history.push_repeatable(state.now, content);
@@ -205,7 +212,9 @@ impl State {
     /// Returns a copy of the state with the effects of `events`.
     pub(crate) fn with_events(&self, events: &[Event]) -> State {
         let mut state = self.clone();
-        events.iter().for_each(|event| apply(&mut state, event));
+        for event in events {
+            apply(&mut state, event);
+        }
         state
     }
 }

@@ -144,29 +144,34 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     if node.status.state != NodeState::Ready {
         return Err(Reason::NotReady);
     }
-    // A cordoned node keeps its containers, so commands in them still run.
+    // A task with `exec_in` is a command in an existing container. A cordoned node keeps its containers, so
+    // it still accepts such tasks.
     let is_command = candidate.template.container.exec_in.is_some();
-    if node.availability != Availability::Active
-        && !(is_command && node.availability == Availability::Cordoned)
-    {
+    let is_available = node.availability == Availability::Active
+        || (is_command && node.availability == Availability::Cordoned);
+    if !is_available {
         return Err(Reason::Unavailable);
     }
     if !node.description.trouble.is_empty() {
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
     let container = &candidate.template.container;
+    // Older agents cannot mount the files that were uploaded with a Compose project, or its writable paths.
     if (!node.description.has_project_files && container.uses_project_files())
         || (!node.description.has_directories && container.directory_mounts().next().is_some())
     {
         return Err(Reason::ProjectFiles);
     }
-    // A global service has no task where its directory cannot be. For replicas, the check of the volumes says
-    // more.
+    // A writable path of the project is a volume that may be tied to another node. A global service must get
+    // no task on this node then. Replicas are rejected later, by the check of volumes, which gives a more
+    // detailed reason. A global service has no task where its directory cannot be. For replicas, the check of
+    // the volumes says more.
     if matches!(candidate.slot, Slot::Node(_))
         && let Some(volume) = state.find_directory_elsewhere(container, node.id)
     {
         return Err(Reason::Volume(format!("volume {} is on another node", volume.name)));
     }
+    // The node's agent has to enforce `x-wharf-allow`, which limits the source addresses of published ports.
     let has_limits = |service: &Arc<Service>| {
         service.spec.allowed_sources.limits_host_ports(&candidate.template.container)
     };
@@ -174,7 +179,8 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::AllowedSources);
     }
     check_placement_rules(candidate, node)?;
-    // This is not a placement rule, because those also stop tasks that run.
+    // The check for the cluster's socket is not among the placement rules, because a broken placement rule
+    // also stops running tasks. This is not a placement rule, because those also stop tasks that run.
     state.check_socket_node(candidate, node)
 }
 

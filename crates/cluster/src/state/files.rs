@@ -1,4 +1,5 @@
-//! Secrets and configs, with their versions.
+//! Stores and queries secrets and configs, which are both called *files* here. Each file has versions of its
+//! content, one of which is current.
 
 use super::{
     State,

@@ -1,7 +1,7 @@
 //! Decides when the data of former branch previews is deleted.
 //!
-//! A *preview* is a stack that a Git source deploys for a branch. After the stack was removed, the source
-//! records it as a *former preview*, which passes through these steps:
+//! A *preview* is a stack that a *source*, a Git repository, deploys for a branch. After the stack was
+//! removed, the source records it as a *former preview*, which passes through these steps:
 //! 1. `Kept`: its volumes stay for the source's `keep_preview_data` (for ever if that is not set).
 //! 2. `Expired`: its volumes are deleted. The record stays for 30 days, so that registries learn of the
 //!    expiry.
@@ -14,7 +14,8 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Time for which registries learn that a preview has expired. They ask at each garbage collection.
+/// Time for which the record of an expired preview stays. Image registries ask for these records at each
+/// garbage collection, and delete the preview's images.
 const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Next step for a former preview.
@@ -34,15 +35,20 @@ pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Tim
     }
     match preview {
         FormerPreview::Expired(time) => (time.plus(ANNOUNCEMENT_TIME) <= now).then_some(Cleanup::Forget),
-        FormerPreview::Kept(time) => (time.plus(source.keep_preview_data?) <= now).then(|| {
+        FormerPreview::Kept(removed) => {
+            let keep_time = source.keep_preview_data?;
+            if now < removed.plus(keep_time) {
+                return None;
+            }
             let volumes = list_volumes(state, source).filter(|(owner, _)| ***owner == *stack);
-            Cleanup::Expire(volumes.map(|(_, name)| name.clone()).collect())
-        }),
+            Some(Cleanup::Expire(volumes.map(|(_, name)| name.clone()).collect()))
+        }
     }
 }
 
-/// Returns the stack and the name of the volumes that previews of a source can have created. Older volumes
-/// may be somebody else's.
+/// Returns the stack and the name of each volume that a preview of the source can have created: its stack has
+/// the name of such a preview. Volumes that are older than the source may be somebody else's, and are left
+/// out.
 fn list_volumes<'a>(
     state: &'a State,
     source: &'a Source,

@@ -41,6 +41,7 @@ pub struct Record {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct History {
     records: Vector<Record>,
+    /// Sequence number of the next record.
     next: u64,
 }
 
@@ -71,9 +72,12 @@ impl History {
                 && record.stack == content.stack
         };
         let distance_from_end = self.records.iter().rev().take(REPETITION_WINDOW).position(has_same_content);
-        let replaced =
-            distance_from_end.map(|distance| self.records.remove(self.records.len() - 1 - distance));
-        self.add(at, content, replaced.map_or(0, |replaced| replaced.repeated.saturating_add(1)));
+        let mut repeated = 0;
+        if let Some(distance) = distance_from_end {
+            let replaced = self.records.remove(self.records.len() - 1 - distance);
+            repeated = replaced.repeated.saturating_add(1);
+        }
+        self.add(at, content, repeated);
     }
 
     fn add(&mut self, at: Timestamp, content: Content, repeated: u32) {

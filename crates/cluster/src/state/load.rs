@@ -101,7 +101,9 @@ impl NodeLoad {
         for (port, protocol) in list_host_ports(template) {
             self.ports.insert((port, protocol, task));
         }
-        template.container.network_names().for_each(|network| self.join(network));
+        for network in template.container.network_names() {
+            self.join(network);
+        }
         self.services.entry(service).or_default().live += 1;
     }
 
@@ -151,8 +153,12 @@ impl NodeLoad {
         from: impl IntoIterator<Item = &'a str>,
         to: impl IntoIterator<Item = &'a str>,
     ) {
-        to.into_iter().for_each(|network| self.join(network));
-        from.into_iter().for_each(|network| self.leave(network));
+        for network in to {
+            self.join(network);
+        }
+        for network in from {
+            self.leave(network);
+        }
     }
 
     fn join(&mut self, network: &str) {
@@ -202,19 +208,22 @@ impl NodeLoad {
             // These ports come from the reports of its node, not from the template.
             self.set_ports(task, &[]);
         }
-        template.container.network_names().for_each(|network| self.leave(network));
+        for network in template.container.network_names() {
+            self.leave(network);
+        }
         self.release_devices(task);
-        let stopping = self.stopping.remove(&task).is_some();
+        let was_stopping = self.stopping.remove(&task).is_some();
         let Some(count) = self.services.get_mut(&service) else { return };
         count.live -= 1;
-        count.stopping -= u32::from(stopping);
+        count.stopping -= u32::from(was_stopping);
         if count.live == 0 {
             self.services.remove(&service);
         }
     }
 }
 
-/// Returns the ports that a task publishes on its own node only, from its placement to its end.
+/// Returns the ports that a task occupies on its own node from its placement to its end. A standalone
+/// container has none of these, because it occupies its ports only while it runs (`NodeLoad::set_ports`).
 fn list_host_ports(template: &TaskTemplate) -> impl Iterator<Item = (u16, Protocol)> {
     let occupies_ports = !template.container.is_standalone();
     let ports = template.container.published_ports();

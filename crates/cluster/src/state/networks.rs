@@ -43,7 +43,9 @@ impl State {
         let members = self.network(name).into_iter().flat_map(|network| network.services.keys());
         let has_connected_task = |service: &&Arc<Service>| {
             let mut tasks = self.tasks_of(service.id).filter(|task| !task.is_final());
-            // The inner `None` is for a network that the task has left.
+            // `connections` has the changes by `docker network connect` and `disconnect`. An entry with
+            // `None` is a network that the task has left. The inner `None` is for a network that the task has
+            // left.
             tasks.any(|task| matches!(task.connections.get(name), Some(Some(_))))
         };
         let connected_services = members.filter_map(|id| self.service(*id)).filter(has_connected_task);
@@ -75,17 +77,21 @@ impl State {
         self.network(network).is_some_and(|network| network.services.contains_key(&task.service))
     }
 
-    /// Returns the address that a user chose for the standalone container `service` in a network, and its
-    /// node. Returns `None` if the address is part of the node's subnet, to which the other nodes have a
-    /// route already.
+    /// Returns the fixed address of the standalone container `service` in a network, and its node, if the
+    /// other nodes need a route to that address.
+    ///
+    /// Returns `None` if the address is part of the node's subnet, to which the other nodes have a route
+    /// already, or if the container is stopped and another container has the same address.
     #[must_use]
     pub fn find_routed_address(&self, service: ServiceId, network: &Network) -> Option<(NodeId, Ipv4Addr)> {
         let service = self.service(service).filter(|service| service.is_standalone())?;
         let task = self.tasks_of(service.id).find(|task| task.is_wanted())?;
         let address = task.fixed_address(&self.template_of(task)?.container, &network.name)?;
+        // An address outside of the node's subnet is stored in place of the service's virtual IP.
         // Such an address is reserved as the address of the service, which has no virtual IP.
         let is_reserved = network.services.get(&service.id) == Some(&address);
-        // Several containers can have the same address, of which one runs.
+        // Several containers can have the same address, but only one of them can run. The route leads to that
+        // one. Several containers can have the same address, of which one runs.
         let has_address = is_reserved
             && (is_active(task)
                 || self.other_services_with_address(service.id, network, address).next().is_none());
@@ -114,6 +120,8 @@ impl State {
             if network.spec.driver == NetworkDriver::Bridge {
                 continue;
             }
+            // The reserved address only matters if it is this container's fixed address, and not a virtual
+            // IP.
             let Some(address) = network.services.get(&service.id) else { continue };
             if task.fixed_address(&service.spec.template.container, name) != Some(*address) {
                 continue;

@@ -1,6 +1,6 @@
 //! Limits the harm that a compromised node can do to the rest of the cluster:
-//! * Only *trusted* nodes may speak for the cluster. The state has an index of the nodes with the trust
-//!   label.
+//! * Only *trusted* nodes may act in the cluster's name, for example by running a proxy with its TLS keys.
+//!   The state has an index of the nodes with the trust label.
 //! * Containers that mount the socket of the cluster's Docker endpoint run only on allowed nodes.
 //! * A node cannot claim the WireGuard key of another node. The state has an index of the keys' owners.
 
@@ -18,8 +18,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 type Labels = BTreeMap<String, String>;
 
-/// Number of characters that tell two keys apart. Agents derive an address from the first 8 bytes of a key,
-/// and the kernel accepts each address from one peer only.
+/// Number of leading Base64 characters in which the WireGuard keys of two nodes must differ. Agents derive an
+/// address from the first 8 bytes of a key, and the kernel accepts each address from one peer only.
 const DISTINCT_KEY_LENGTH: usize = 10;
 
 /// Returns the beginnings of the current and the next public key of a node.
@@ -28,7 +28,8 @@ fn list_wireguard_keys(description: &NodeDescription) -> impl Iterator<Item = &s
 }
 
 impl State {
-    /// Returns whether a node may speak for the cluster. [`crate::trust`] has the rule.
+    /// Returns whether a node is trusted. [`crate::trust`] has the rule. Below feature level 7, all nodes
+    /// are.
     #[must_use]
     pub fn is_trusted(&self, node: &Node) -> bool {
         self.level < Level::SEVENTH || is_trusted(&node.labels, !self.trusted_nodes.is_empty())
@@ -49,9 +50,11 @@ impl State {
         }
     }
 
-    /// Checks whether a new task may get the socket on a node. Root of the node can enter the container, and
-    /// so has its rights on the cluster. The label for the socket takes precedence over trust if any node has
-    /// it.
+    /// Checks whether a new task that mounts the socket of the cluster's Docker endpoint may run on a node.
+    /// The node's root user can enter the container, and so gets its permissions in the cluster.
+    ///
+    /// If any node has the label for the socket, only such nodes are allowed. Otherwise, all trusted nodes
+    /// are.
     pub(crate) fn check_socket_node(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let container = &candidate.template.container;
         let (is_allowed, reason) = if self.socket_nodes.is_empty() {
@@ -62,6 +65,7 @@ impl State {
         if is_allowed || self.level < Level::FIFTH || !mounts_socket(container) {
             return Ok(());
         }
+        // A container that is limited to the role `view` can change nothing, so it may run on any node.
         let role = container.labels.get(ROLE_LABEL).and_then(|role| AccessRole::from_keyword(role));
         if role == Some(AccessRole::View) { Ok(()) } else { Err(reason) }
     }
@@ -85,7 +89,9 @@ impl State {
         let is_foreign = |key: &str| {
             let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);
             let mut owners = owners.take_while(|(indexed_key, _)| **indexed_key == *key).peekable();
-            // Nodes that have shared a key before level 7 keep it until they replace it.
+            // A key is foreign if it has owners, and this node is none of them. So nodes that have shared a
+            // key before feature level 7 keep it until they replace it. Nodes that have shared a key before
+            // level 7 keep it until they replace it.
             owners.peek().is_some() && owners.all(|(_, owner)| *owner != node)
         };
         let mut description = reported.clone();

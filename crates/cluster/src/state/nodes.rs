@@ -94,23 +94,24 @@ impl Domain for Nodes {
     }
 
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
-        let node = |id| state.node(id).map_or_else(String::new, |node| node.name.clone());
+        let name_of = |id| state.node(id).map_or_else(String::new, |node| node.name.clone());
         Some(match event {
             Event::NodeRegistered { node } => {
                 Content::new("node", &node.name, "joined", &node.description.address)
             }
-            Event::NodeRemoved { node: id } => Content::new("node", node(*id), "removed", ""),
+            Event::NodeRemoved { node: id } => Content::new("node", name_of(*id), "removed", ""),
             Event::NodeRenamed { node: id, name } => {
-                Content::new("node", name, "renamed", &format!("was {}", node(*id)))
+                Content::new("node", name, "renamed", &format!("was {}", name_of(*id)))
             }
-            Event::NodeStateChanged { node: id, state, message } => {
-                Content::new("node", node(*id), &state.to_string(), message)
+            Event::NodeStateChanged { node: id, state: node_state, message } => {
+                Content::new("node", name_of(*id), &node_state.to_string(), message)
             }
             Event::AvailabilityChanged { node: id, availability } => {
-                Content::new("node", node(*id), &availability.to_string(), "")
+                Content::new("node", name_of(*id), &availability.to_string(), "")
             }
-            Event::NodeLabelled { node: id, .. } => Content::new("node", node(*id), "labelled", ""),
-            // Below feature level 5, some controllers do not record this.
+            Event::NodeLabelled { node: id, .. } => Content::new("node", name_of(*id), "labelled", ""),
+            // `trouble` is the agent's reason why its node can take no new tasks. All controllers must write
+            // the same history, and those of feature levels below 5 do not record this.
             Event::NodeDescribed { node: id, description } if state.level() >= Level::FIFTH => {
                 let before = &state.node(*id)?.description;
                 if before.trouble == description.trouble {
@@ -121,7 +122,7 @@ impl Domain for Nodes {
                     _ if description.shutting_down => "shutting down",
                     _ => "troubled",
                 };
-                Content::new("node", node(*id), action, &description.trouble)
+                Content::new("node", name_of(*id), action, &description.trouble)
             }
             _ => return None,
         })
@@ -157,7 +158,9 @@ impl Domain for Nodes {
 pub(super) fn restore(state: &mut State, node: Arc<Node>) {
     state.node_names.insert(node.name.as_str().into(), node.id);
     let held = node.volumes.held.iter().flat_map(|held| held.iter());
-    held.for_each(|name| drop(state.volume_holders.insert((name.clone(), node.id))));
+    for name in held {
+        state.volume_holders.insert((name.clone(), node.id));
+    }
     state.index_node_labels(node.id, &node.labels);
     state.add_wireguard_keys(node.id, &node.description);
     state.nodes.insert(node.id, node);

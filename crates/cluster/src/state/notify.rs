@@ -1,5 +1,6 @@
-//! Notification targets and silences. The leader decides what to send; the state keeps each message until its
-//! target has accepted it.
+//! Stores the *targets* of notifications (channels such as a chat or a webhook) and the *silences*, which
+//! suppress notifications for a time. The leader decides what to send; the state keeps each notification
+//! until its target has accepted it.
 
 use super::{
     State,
@@ -30,6 +31,7 @@ impl State {
     }
 }
 
+/// Hides the URL of a target, which may contain a token.
 pub(crate) fn redact_target(spec: &mut Arc<TargetSpec>) {
     redact_blob(&mut Arc::make_mut(spec).url);
 }

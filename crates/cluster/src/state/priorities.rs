@@ -47,7 +47,8 @@ impl State {
         priority
     }
 
-    /// Returns whether a service has a task that is to run. A server also counts between its restarts.
+    /// Returns whether a service has a task that is to run. For a service that is not a job, a failed task
+    /// counts too, because it may be restarted.
     fn has_unfinished_task(&self, service: &Service) -> bool {
         self.tasks_of(service.id).any(|task| {
             if service.spec.mode.is_job() {
@@ -78,6 +79,7 @@ impl State {
 
     /// Returns whether a service with a lower priority than this one may exist.
     pub(crate) fn outranks_any(&self, service: &Service) -> bool {
+        // Services with priority 0 are not in the index, so one is assumed to exist.
         self.priorities.get_min().is_some_and(|(lowest, _)| self.find_priority(service) > (*lowest).min(0))
     }
 

@@ -3,8 +3,8 @@
 //! A *project* is the set of files that a client uploads with a stack, for its services to mount. The state
 //! stores them as *contents* of two kinds: *chunks* of file data, and *listings*, which name the chunks of
 //! one version of the project. The id of a listing is that version. A content stays while the stack, a
-//! template of a service or the fallback of a Git source refers to its version, or while an upload may be in
-//! progress.
+//! template of a service or a *fallback* (the spec to which a deployment from Git returns if it fails) refers
+//! to its version, or while an upload may be in progress.
 
 use super::{Rejection, State, domain::Domain, redaction::redact_blob};
 use crate::{
@@ -51,6 +51,7 @@ pub(crate) fn redact_content(content: &mut Arc<ProjectContent>) {
     redact_blob(&mut Arc::make_mut(content).data);
 }
 
+/// Returns the size of `contents` in bytes.
 pub(crate) fn measure(contents: &[(Arc<str>, Arc<ProjectContent>)]) -> u64 {
     contents.iter().map(|(_, content)| content.measure()).fold(0, u64::saturating_add)
 }
@@ -92,6 +93,8 @@ pub(super) fn delete_unused(state: &mut State, stack: &Arc<str>) {
     if record.uploaded.is_some_and(|time| state.now.duration_since(time) < UPLOAD_LIFETIME) {
         return;
     }
+    // The record is written back below. The needed contents are the listings of the needed versions, and the
+    // chunks that these name.
     let mut record = record.clone();
     let versions: BTreeSet<&str> = list_needed_versions(state, stack).into_iter().collect();
     let listings = versions.iter().filter_map(|version| state.project_content(stack, version));
@@ -125,7 +128,8 @@ impl Domain for Projects {
                 let record = state.projects.entry(stack.clone()).or_default();
                 record.bytes += measure(contents);
                 record.uploaded = Some(state.now);
-                // Clients may have abandoned their uploads.
+                // Clients may have abandoned earlier uploads, so each upload also cleans up those that have
+                // timed out. Clients may have abandoned their uploads.
                 let uploading = state.projects.iter().filter(|(_, record)| record.uploaded.is_some());
                 let uploading: Vec<Arc<str>> = uploading.map(|(stack, _)| stack.clone()).collect();
                 for stack in &uploading {

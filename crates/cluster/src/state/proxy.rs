@@ -1,4 +1,5 @@
-//! Settings, certificates and keys of the proxies that serve routes by host name.
+//! Stores the records of the HTTP reverse proxies: their settings, TLS certificates, the keys for getting
+//! certificates, and the DNS records of their host names.
 
 use super::{
     State,
@@ -44,7 +45,9 @@ impl ProxyRecords {
 
     #[deny(unused_variables)]
     pub(super) fn list(&self) -> impl Iterator<Item = ProxyRecord> {
-        // Without `..`, because snapshots contain only what this function returns.
+        // Snapshots contain only what this function returns. The pattern has no `..`, so a new field that is
+        // forgotten here does not compile. Without `..`, because snapshots contain only what this function
+        // returns.
         let ProxyRecords { settings, certificates, keys, addresses } = self;
         let settings = settings.iter().cloned().map(ProxyRecord::Settings);
         let certificates = certificates.values().cloned().map(ProxyRecord::Certificate);
@@ -98,11 +101,17 @@ pub(crate) fn redact_proxy_record(record: &mut ProxyRecord) {
             // Traefik's files may contain hashes of passwords, and tokens in headers.
             Arc::make_mut(settings).traefik_file.values_mut().for_each(redact_text);
             let acme = &mut Arc::make_mut(settings).acme;
-            acme.dns.iter_mut().for_each(|dns| dns.credentials = None);
-            acme.external_account.iter_mut().for_each(|account| redact_blob(&mut account.key));
+            if let Some(dns) = &mut acme.dns {
+                dns.credentials = None;
+            }
+            if let Some(account) = &mut acme.external_account {
+                redact_blob(&mut account.key);
+            }
         }
         ProxyRecord::Certificate(known) => {
-            Arc::make_mut(known).issued.iter_mut().for_each(|issued| redact_blob(&mut issued.key));
+            if let Some(issued) = &mut Arc::make_mut(known).issued {
+                redact_blob(&mut issued.key);
+            }
         }
         ProxyRecord::Key(key) => redact_blob(&mut Arc::make_mut(key).secret),
         ProxyRecord::Addresses { .. } => {}

@@ -235,8 +235,8 @@ impl State {
         self.unplaced_tasks.get(&(service, version)).into_iter().flatten().filter_map(|id| self.tasks.get(id))
     }
 
-    /// Returns the template of a task. `None` only for a task whose service is unknown, which the state never
-    /// contains.
+    /// Returns the template of a task. The state always has the template of a task that has a node and has
+    /// not ended.
     #[must_use]
     pub fn template_of(&self, task: &Task) -> Option<&Arc<TaskTemplate>> {
         Some(&self.services.get(&task.service)?.templates.get(&task.template_version)?.spec)
@@ -270,14 +270,14 @@ impl State {
     pub(super) fn services_using(&self, uses: impl Fn(&TaskTemplate) -> bool) -> BTreeSet<ServiceName> {
         let is_user = |service: &&Arc<Service>| {
             let is_declared = !service.removing && uses(&service.spec.template);
-            // This is faster than `has_task`, which examines every task.
-            let has_match = || service.templates.iter().any(|(_, template)| uses(&template.spec));
-            let has_task = || {
+            // A service has far fewer templates than tasks, so this cheap check comes first.
+            let is_in_any_template = || service.templates.iter().any(|(_, template)| uses(&template.spec));
+            let is_in_live_task = || {
                 self.tasks_of(service.id).any(|task| {
                     !task.is_final() && self.template_of(task).is_some_and(|template| uses(template))
                 })
             };
-            is_declared || (has_match() && has_task())
+            is_declared || (is_in_any_template() && is_in_live_task())
         };
         self.services().filter(is_user).map(|service| service.name.clone()).collect()
     }

@@ -47,8 +47,8 @@ impl ReconcileQueue {
     /// Adds the services that `event` affects. The event has just been applied to `state`.
     ///
     /// After a task's record was deleted, the state does not tell which service it belonged to. That service
-    /// needs no reconciliation: the one that deletes the last tasks of a removed service also deletes the
-    /// service.
+    /// needs no further reconciliation, because the reconciliation that deletes the last tasks of a removed
+    /// service also deletes the service.
     pub fn add_event(&mut self, state: &State, event: &Event) {
         event.find_domain().wake(self, state, event);
     }
@@ -71,7 +71,7 @@ impl ReconcileQueue {
     /// Removes the services to reconcile now from the queue and returns them.
     pub fn take_scope(&mut self, state: &State, now: Timestamp) -> Scope {
         if self.all {
-            // The reconciliation for all services also contains their later reconciliations.
+            // `later` is dropped too, because reconciling all services requests these times again.
             *self = ReconcileQueue { needs_scheduling: self.needs_scheduling, ..ReconcileQueue::default() };
             return Scope::All;
         }

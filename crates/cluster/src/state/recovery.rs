@@ -44,9 +44,11 @@ impl State {
         self.now = self.now.max(at);
         self.skip_ids(at);
         self.await_volume_reports();
+        // Replicated volumes and registries may have failed over since this state was written, so what it
+        // says about their standbys cannot be trusted.
         crate::state::volumes::standby_events::forget_units(self);
         super::registries::forget_in_sync_standbys(self);
-        // Their users may have logged out since this state was written.
+        // Users may have logged out of the console since this state was written.
         self.console_sessions.clear();
         let (controller, action, message) = match (survivor, controller) {
             (None, RecoveryController::New { name, address }) => {
@@ -68,6 +70,7 @@ impl State {
                 "recovered",
                 "one controller continues without the others",
             ),
+            // Not reached: an unknown survivor has ended the function above.
             (None, RecoveryController::Survivor(_)) => return None,
         };
         let removed: Vec<Controller> =

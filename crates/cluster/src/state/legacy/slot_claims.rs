@@ -1,4 +1,5 @@
-//! The rule for the tasks of one slot below feature level 4.
+//! Decides whether a task may run beside the other tasks of its slot, by the rule of the feature levels below
+//! 4. `state/slot_claims.rs` has the present rule.
 
 use crate::{
     ids::{ServiceId, TaskId},
@@ -13,13 +14,17 @@ impl State {
     pub(crate) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {
         let Some(service) = self.service(service) else { return false };
         let mut tasks = self.slot_tasks(service.id, slot);
+        // Tests activate this bug to prove that the simulation detects it.
         !planted_bugs::is_active(Bug::SlotShared)
             && tasks.any(|task| self.blocks_below_level_4(service, task, except))
     }
 
     /// Returns whether `task` prevents another task of its slot from running, by the rule that applies below
-    /// feature level 4. Tasks that have ended or whose node is down do not. With start-first updates, only
-    /// tasks that are to stop do.
+    /// feature level 4. Every task does, except:
+    ///
+    /// * the task `except` itself
+    /// * tasks that have ended, or whose node is down
+    /// * with start-first updates, tasks that have not been told to stop
     pub(crate) fn blocks_below_level_4(
         &self,
         service: &Service,

@@ -50,6 +50,7 @@ pub(crate) fn check_conflicts<'a>(
     wanted: impl Iterator<Item = (&'a ServiceName, &'a ContainerSpec)>,
     keeps_ports: impl Fn(&Service) -> bool,
 ) -> Result<(), Rejection> {
+    // First, the ports of `wanted` are checked against each other.
     let mut taken: BTreeMap<(u16, Protocol), (&ServiceName, PortMode)> = BTreeMap::new();
     for (name, container) in wanted {
         for (number, protocol, mode) in list_possible_ports(container) {
