@@ -1,8 +1,9 @@
-//! Decides which nodes may speak for the cluster (docs/adr/0048-only-trusted-nodes-speak-for-the-cluster.md).
+//! Chooses trusted nodes, which may act in the cluster's name
+//! (docs/adr/0048-only-trusted-nodes-speak-for-the-cluster.md).
 //!
-//! Every node reports on its own tasks. Work whose result leaves a node needs a trusted node: resolving tags,
-//! builds, proxies and Docker's socket. Only the labels that admins set count, because an agent can report
-//! any label and any address.
+//! Every node reports on its own tasks. Work whose result affects other nodes needs a trusted node: resolving
+//! tags, builds, proxies and Docker's socket. Trust depends only on the labels that admins set, because an
+//! agent can report any label and any address.
 
 pub use crate::model::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 

@@ -38,7 +38,9 @@ pub struct Version<'a> {
 /// What a tag has in common with its successors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Form<'a> {
+    /// Count of the numbers: 2 for `1.27`.
     parts: usize,
+    /// True if the tag begins with `v`.
     has_prefix: bool,
     is_date: bool,
     /// Text between the version and the numbers of builds.
@@ -50,10 +52,15 @@ impl<'a> Version<'a> {
     #[must_use]
     pub fn parse(tag: &'a str) -> Option<Self> {
         let rest = tag.strip_prefix('v').unwrap_or(tag);
+        // `1.2-alpine-r3` is split into the numbers `1.2` and the suffix `-alpine-r3`.
         let date = find_date(rest);
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (digits, mut suffix) = rest.split_at(date.map_or(end, str::len));
-        let (numbers, parts) = parse_numbers(digits, if date.is_some() { '-' } else { '.' })?;
+        let (numbers_length, separator) = match date {
+            Some(date) => (date.len(), '-'),
+            None => (rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()), '.'),
+        };
+        let (numbers_text, mut suffix) = rest.split_at(numbers_length);
+        let (numbers, parts) = parse_numbers(numbers_text, separator)?;
+        // The builds are cut off the end of the suffix, the last marker first. That leaves `-alpine`.
         let mut builds = [None; 2];
         for (build, marker) in builds.iter_mut().zip(BUILD_MARKERS).rev() {
             if let Some((before, digits)) = suffix.rsplit_once(marker)
@@ -93,7 +100,8 @@ impl<'a> Version<'a> {
     }
 
     fn is_prerelease(&self) -> bool {
-        // Digits between letters belong to a commit.
+        // `rc1` counts as `rc`. Only final digits are removed, so a commit such as `a1b2c3d` is not read as
+        // `a`.
         let parts = self.form.suffix.split(['-', '_', '.']);
         let mut words = parts.map(|part| part.trim_end_matches(|c: char| c.is_ascii_digit()));
         words.any(|word| PRERELEASE_WORDS.iter().any(|marker| marker.eq_ignore_ascii_case(word)))
@@ -103,7 +111,8 @@ impl<'a> Version<'a> {
         (self.numbers, self.builds)
     }
 
-    /// Returns whether the tag is only a version, or has the build metadata of semantic versions.
+    /// Returns whether the tag is a plain version such as `1.2.3`, or one with the build metadata of semantic
+    /// versions, such as `1.2.3+build5`.
     fn is_release(&self) -> bool {
         let Form { suffix, is_date, .. } = self.form;
         !is_date && (suffix.starts_with('+') || (suffix.is_empty() && self.builds == [None; 2]))
@@ -148,6 +157,7 @@ impl VersionRange {
     pub fn find_highest<'a>(&self, tags: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
         let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
         let matching = versions.filter(|(version, _)| version.is_release() && self.contains(version));
+        // Among equal versions, `1.2.0` wins over `1.2`, and a plain version over one with build metadata.
         let highest = matching.max_by_key(|(Version { numbers, form, .. }, tag)| {
             (*numbers, form.parts, form.suffix.is_empty(), *tag)
         });
@@ -176,9 +186,11 @@ impl VersionRange {
         successors
     }
 
-    /// Returns the highest released version in the range that is higher than `current` and its successors,
-    /// and so has another form. Only as many numbers count as `current` has, because `1.2` also stands for
-    /// `1.2.3`.
+    /// Returns the highest tag in the range that is higher than `current` and all its successors, and so has
+    /// another form. For example, that is `2.0-bookworm` if `1.2-bullseye` has no such successor.
+    /// Pre-releases are left out.
+    ///
+    /// Only as many numbers are compared as `current` has, because `1.2` also stands for `1.2.3`.
     pub fn find_other_form<'a>(
         &self,
         current: &str,
@@ -194,6 +206,7 @@ impl VersionRange {
         let higher = others
             .into_iter()
             .filter(|(version, _)| version.numbers[..parts] > reached[..parts] && !version.is_prerelease());
+        // Among equal versions, the shortest tag wins.
         higher.max_by_key(|(version, tag)| (version.numbers, Reverse(tag.len()))).map(|(_, tag)| tag)
     }
 }
@@ -222,19 +235,33 @@ impl FromStr for VersionRange {
 /// Returns the versions that meet all conditions in a text.
 fn parse_conditions(text: &str) -> Option<std::ops::Range<Numbers>> {
     let mut words = text.split([' ', ',']).filter(|word| !word.is_empty()).peekable();
+    // A text without any condition is invalid.
     words.peek()?;
     let mut interval = LOWEST..HIGHEST;
     while let Some(word) = words.next() {
         let (operator, version) =
             word.split_at(word.find(|c: char| !"<>=^~".contains(c)).unwrap_or(word.len()));
-        let allowed = parse_condition(operator, if version.is_empty() { words.next()? } else { version })?;
+        // A space may follow the operator, as in `>= 1.2`.
+        let version = if version.is_empty() { words.next()? } else { version };
+        let allowed = parse_condition(operator, version)?;
         interval = interval.start.max(allowed.start)..interval.end.min(allowed.end);
     }
     Some(interval)
 }
 
+/// Returns the versions that meet one condition, as a half-open interval:
+///
+/// ```text
+/// 1.2 or 1.2.x   1.2    .. 1.3
+/// >1.2           1.3    ..
+/// <=1.2                 .. 1.3
+/// ~1.2.3         1.2.3  .. 1.3
+/// ^1.2.3         1.2.3  .. 2
+/// ^0.2.3         0.2.3  .. 0.3     (the first number above 0 is fixed)
+/// ```
 fn parse_condition(operator: &str, version: &str) -> Option<std::ops::Range<Numbers>> {
     let mut version = version.strip_prefix('v').unwrap_or(version);
+    // Final wildcards are dropped: `1.x.x` means the same as `1`.
     while let Some(rest) = version.strip_suffix(['x', 'X', '*']).and_then(|rest| rest.strip_suffix('.')) {
         version = rest;
     }
@@ -242,7 +269,8 @@ fn parse_condition(operator: &str, version: &str) -> Option<std::ops::Range<Numb
         return operator.is_empty().then_some(LOWEST..HIGHEST);
     }
     let (start, parts) = parse_numbers(version, '.')?;
-    // Returns the first version whose first parts differ from the first parts of `start`.
+    // Returns the lowest version above all those that share their first `fixed_parts` numbers with `start`.
+    // For 1.2.3 and two parts, that is 1.3.
     let find_end = |fixed_parts: usize| {
         let mut end = start;
         end[fixed_parts..].fill(0);

@@ -201,22 +201,22 @@ impl<F: Read + Seek> Backup<F> {
             return Err(BackupError::Incomplete);
         };
         let format = u32::from_le_bytes([f0, f1, f2, f3]);
-        let length = u32::from_le_bytes([l0, l1, l2, l3]);
+        let header_length = u32::from_le_bytes([l0, l1, l2, l3]);
         if format != FORMAT {
             return Err(BackupError::Format(format));
         }
         if size > MAX_BACKUP_SIZE {
             return Err(BackupError::TooLarge);
         }
-        let state_start = PREFIX_LENGTH + u64::from(length);
-        if length > MAX_HEADER_LENGTH || size < state_start + TRAILER_LENGTH {
+        let state_start = PREFIX_LENGTH + u64::from(header_length);
+        if header_length > MAX_HEADER_LENGTH || size < state_start + TRAILER_LENGTH {
             return Err(BackupError::Incomplete);
         }
         let checksum = verify_checksum(&mut file, &start, size, state_start)?;
         file.seek(SeekFrom::Start(PREFIX_LENGTH))?;
-        let mut header = Vec::new();
-        (&mut file).take(u64::from(length)).read_to_end(&mut header)?;
-        let mut header: Header = rmp_serde::from_slice(&header).map_err(|_| BackupError::Header)?;
+        let mut header_bytes = Vec::new();
+        (&mut file).take(u64::from(header_length)).read_to_end(&mut header_bytes)?;
+        let mut header: Header = rmp_serde::from_slice(&header_bytes).map_err(|_| BackupError::Header)?;
         let vault = std::mem::take(&mut header.vault);
         let state_length = size - TRAILER_LENGTH - state_start;
         Ok(Backup { header, checksum, size, vault, file, state_start, state_length })

@@ -63,6 +63,7 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
                     .as_ref()
                     .map(|policy| files::name_backup_secrets(project, policy).into()),
                 standby: volume.standby,
+                // Only set for the volumes that the controllers create for writable paths of the project.
                 // The controllers decide which paths are volumes.
                 directory: None,
             };
@@ -111,7 +112,9 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     let mut container = convert_container(project, service)?;
     let mut labels = convert_labels(service);
     encrypted::add_secret(project, &service.name, &mut container)?;
-    // Files for Swarm build names from this label. Other services do not get it, so that they stay unchanged.
+    // Swarm gives each service a label with the name of its stack, which files for Swarm use in placeholders.
+    // Only such services get the label, so that the specs of the others do not change. Files for Swarm build
+    // names from this label. Other services do not get it, so that they stay unchanged.
     if list_used_labels(&container).any(|label| label == NAMESPACE_LABEL) {
         labels.entry(NAMESPACE_LABEL.to_owned()).or_insert_with(|| project.name.clone());
     }
@@ -148,8 +151,10 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         // Only set for services that a client of the Docker Engine API has created.
         docker_settings: String::new(),
         schedule: deploy.schedule.clone(),
+        // Only set for jobs that ofelia's labels declare.
         declared_by: None,
         parameters: deploy.parameters.iter().cloned().collect(),
+        // The cluster sets the author, if a non-admin user applies the stack.
         author: None,
     })
 }
@@ -158,6 +163,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
 /// lowest exposed TCP port is added as a label, as the default for routes that name no port.
 fn convert_labels(service: &compose::Service) -> Labels {
     let mut labels = service.deploy.labels.clone();
+    // Entries look like `80`, `8000-8010/tcp` or `53/udp`.
     let tcp_ports =
         service.expose.iter().map(|port| port.trim_end_matches("/tcp")).filter(|port| !port.contains('/'));
     let lowest = tcp_ports.filter_map(|range| range.split('-').next()?.parse::<u16>().ok()).min();
@@ -221,7 +227,9 @@ fn convert_mount(
     mount: &compose::Mount,
 ) -> Result<cluster::Mount> {
     let kind = match &mount.kind {
-        // The container gets the endpoint of the cluster, as if it had been created there.
+        // Docker's socket is replaced by the socket of the cluster's Docker endpoint, so that the container
+        // works with the cluster and not with its node. The container gets the endpoint of the cluster, as if
+        // it had been created there.
         compose::MountKind::Bind { source, .. } if is_docker_socket(Path::new(source)) => {
             cluster::MountKind::Bind {
                 source: CLUSTER_SOCKET.to_owned(),
@@ -260,13 +268,12 @@ fn convert_mount(
 }
 
 fn convert_health_check(check: &compose::Healthcheck) -> cluster::HealthCheck {
-    // With the image's command, 0 means that a setting also comes from the image.
+    // If the check uses the image's command, its missing settings also come from the image. They stay 0,
+    // which stands for that. Otherwise, missing settings and durations of 0 get Docker's defaults.
     let is_from_image = check.test == cluster::HealthTest::Image;
-    let millis_or = |duration: Option<std::time::Duration>, default: Millis| match duration
-        .map_or(Millis::ZERO, Millis::from)
-    {
-        Millis::ZERO if !is_from_image => default,
-        value => value,
+    let millis_or = |duration: Option<std::time::Duration>, default: Millis| {
+        let value = duration.map_or(Millis::ZERO, Millis::from);
+        if value == Millis::ZERO && !is_from_image { default } else { value }
     };
     cluster::HealthCheck {
         test: check.test.clone(),

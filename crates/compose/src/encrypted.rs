@@ -38,7 +38,8 @@ pub struct EncryptedVariables {
     names: MarkNames,
 }
 
-/// Names the marks. A mark has its variable's name, with a number from the second occurrence on.
+/// Names the marks. A mark has its variable's name, with a number from the second occurrence on: `PASSWORD`,
+/// `PASSWORD#2`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MarkNames {
     counts: BTreeMap<String, usize>,
@@ -65,7 +66,7 @@ struct MarkedFile {
     name: String,
     file: EncryptedFile,
     format: Format,
-    /// Variables to which its values can refer.
+    /// Variables from outside the file, to which its values can refer.
     outer: Variables,
     /// For each variable of `file`, in order: the name of its mark, or `None` if the variable is not
     /// encrypted.
@@ -165,6 +166,7 @@ impl EncryptedVariables {
     ) -> Result<EnvFile, LineError> {
         let variables = file.list_variables().map_err(create_file_error)?;
         let mut new = MarkedFile { name, file, format, outer: outer.clone(), marks: Vec::new() };
+        // A file that is read again with the same outer variables keeps its marks.
         if let Some(known) = self.files.iter().find(|known| **known == new && known.outer == new.outer) {
             return known.parse_with_marks(variables);
         }
@@ -177,10 +179,13 @@ impl EncryptedVariables {
             return Err(create_file_error("the project has too many encrypted files and variables"));
         }
         for variable in &variables {
+            // SOPS keeps a prefix such as `export` in the name, so `export DB.PASSWORD` gets the mark
+            // `DB_PASSWORD`.
             let name = variable.name.split_whitespace().last().unwrap_or_default();
             let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
             let is_encrypted = variable.value.is_none();
-            new.marks.push(is_encrypted.then(|| self.names.add(&name)));
+            let mark = if is_encrypted { Some(self.names.add(&name)) } else { None };
+            new.marks.push(mark);
         }
         let parsed = new.parse_with_marks(variables);
         self.files.push(new);
@@ -217,9 +222,14 @@ impl EncryptedVariables {
         let stays_secret = matches!(path, ["services", _, "environment", ..] | ["secrets", _, "content"]);
         match &mut node.value {
             Value::Map(map) => self.check_map(map, path, report),
-            Value::List(items) => items.iter_mut().for_each(|item| self.check_node(item, path, report)),
+            Value::List(items) => {
+                for item in items {
+                    self.check_node(item, path, report);
+                }
+            }
             Value::Scalar(scalar) if !stays_secret => {
                 if self.reject_mark(&scalar.text, node.pos, &path.join("."), report) {
+                    // The value is made invalid, and further errors about it are suppressed.
                     report.suppress(node.pos);
                     *scalar = Scalar { text: String::new(), style: Style::Invalid };
                 }
@@ -290,7 +300,8 @@ impl MarkedFile {
         env_file::parse(&text, self.format, outer)
     }
 
-    /// Returns the values of its marks. `known` has the values of earlier files.
+    /// Returns the plain values by the names of this file's marks. `known` has the values of earlier files.
+    /// `budget` is the number of bytes that all values may still have.
     fn decrypt(
         &self,
         key: &DataKey,
@@ -299,6 +310,7 @@ impl MarkedFile {
         warnings: &mut Vec<String>,
     ) -> anyhow::Result<Variables> {
         const TOO_LARGE: &str = "the project is too large after replacing variables";
+        // The outer variables may contain marks of earlier files, whose values are known now.
         let mut outer = self.outer.clone();
         for value in outer.values_mut() {
             *value = insert_marked_values(value, known, budget).context(TOO_LARGE)?;
@@ -309,6 +321,7 @@ impl MarkedFile {
             anyhow!("the value in line {line} has an open quote or a wrong $; put it in single quotes")
         };
         let parsed = self.parse(&variables, &outer).map_err(|error| malformed(error.line))?;
+        // A `$` in a password is read as a variable, which is then not set.
         let lines: BTreeSet<usize> = parsed.unset_variables.iter().map(|(line, _)| *line).collect();
         warnings.extend(lines.iter().map(|line| {
             format!(
@@ -316,13 +329,14 @@ impl MarkedFile {
                 self.name
             )
         }));
-        let parsed: BTreeMap<usize, &String> =
+        // The order is reversed so that the first variable of a line wins.
+        let value_by_line: BTreeMap<usize, &String> =
             parsed.variables.iter().rev().map(|variable| (variable.line, &variable.value)).collect();
         let mut values = Variables::new();
         for (variable, mark) in variables.iter().zip(&self.marks) {
             let Some(mark) = mark else { continue };
             let value = match self.file.format() {
-                wharf_sops::Format::Dotenv => parsed.get(&variable.line).copied(),
+                wharf_sops::Format::Dotenv => value_by_line.get(&variable.line).copied(),
                 _ => variable.value.as_ref(),
             };
             let value = value.ok_or_else(|| malformed(variable.line))?;

@@ -65,8 +65,9 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
     let mut file = EnvFile::default();
     let mut known = outer.clone();
     // Old programs end lines with only a carriage return.
-    let has_carriage_returns = text.contains('\r') && !text.contains('\n');
-    let text = if has_carriage_returns { Cow::Owned(text.replace('\r', "\n")) } else { Cow::Borrowed(text) };
+    let has_only_carriage_returns = text.contains('\r') && !text.contains('\n');
+    let text =
+        if has_only_carriage_returns { Cow::Owned(text.replace('\r', "\n")) } else { Cow::Borrowed(text) };
     let mut reader = Reader { rest: &text, line: 1 };
     let mut size = 0;
     while let Some(name) = reader.read_name(format, &mut file.warnings)? {
@@ -184,7 +185,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a value. It is quoted, possibly over several lines, or ends at the end of the line or at a
-    /// comment.
+    /// comment. Except in single quotes, variables are replaced by their `known` values, and `unset` is
+    /// called for each unknown one.
     fn read_value(
         &mut self,
         name: &str,
@@ -253,8 +255,8 @@ impl<'a> Reader<'a> {
         self.take(end + 2);
         self.skip_spaces();
         // Another assignment may follow. Any other text would be lost.
-        let line = &self.rest[..self.rest.find('\n').unwrap_or(self.rest.len())];
-        if line.is_empty() || line.starts_with('#') || line.contains('=') {
+        let rest_of_line = &self.rest[..self.rest.find('\n').unwrap_or(self.rest.len())];
+        if rest_of_line.is_empty() || rest_of_line.starts_with('#') || rest_of_line.contains('=') {
             return Ok(value);
         }
         let hint = Some("put the whole value inside the quotes");

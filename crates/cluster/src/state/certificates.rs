@@ -162,8 +162,8 @@ impl State {
         }
     }
 
-    /// Returns whether an account has access to lose: it has not expired, and neither has the code with which
-    /// its user logs in for the first time. The code only counts from feature level 6 on.
+    /// Returns whether an account has access to lose: it has not expired, and neither has its secret, such as
+    /// a user's one-time code. The secret only counts from feature level 6 on.
     fn has_unexpired_access(&self, account: &Account) -> bool {
         let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
         account.expires.is_none_or(|expires| expires > self.now)

@@ -1,4 +1,5 @@
-//! Registries: how nodes connect to them, and the credentials for them.
+//! Stores and queries the settings of image registries: how nodes connect to them, the credentials for them,
+//! and the roles of their replicas.
 
 use super::{State, domain::Domain, history::Content, redaction::redact_blob};
 use crate::{
@@ -81,7 +82,9 @@ impl State {
     }
 }
 
-/// A recovered state may be older than writes that a standby has missed. Primaries report them again.
+/// Forgets which standbys of replicated registries have all writes. Called when the state is recovered, for
+/// example from a backup: a standby may have missed writes since, and must not take over. The primaries
+/// report their standbys again.
 pub(super) fn forget_in_sync_standbys(state: &mut State) {
     let registries: Vec<_> = state.registries().cloned().collect();
     for mut registry in registries {
@@ -93,7 +96,9 @@ pub(super) fn forget_in_sync_standbys(state: &mut State) {
 }
 
 pub(super) fn redact_registry(registry: &mut Registry) {
-    registry.login.iter_mut().for_each(|login| redact_blob(&mut login.password));
+    if let Some(login) = &mut registry.login {
+        redact_blob(&mut login.password);
+    }
 }
 
 /// Events about registries.
@@ -116,6 +121,7 @@ impl Domain for Registries {
         Some(match event {
             Event::RegistryRecorded { registry } => {
                 let stored = state.registry(&registry.host);
+                // The epoch counts the changes of the primary replica.
                 let epoch = stored.and_then(|stored| stored.roles.as_ref()).map_or(0, |roles| roles.epoch);
                 if let Some(roles) = registry.roles.as_ref().filter(|roles| roles.epoch != epoch) {
                     let message = format!("its primary is {}", roles.primary.address);
@@ -123,7 +129,7 @@ impl Domain for Registries {
                 }
                 let before = stored.and_then(|stored| stored.login.as_ref());
                 let (action, user) = match (before, &registry.login) {
-                    (before, Some(now)) if before != Some(now) => ("logged in", &*now.user),
+                    (before, Some(after)) if before != Some(after) => ("logged in", &*after.user),
                     (Some(_), None) => ("logged out", ""),
                     _ => ("changed", ""),
                 };

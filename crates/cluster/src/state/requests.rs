@@ -49,7 +49,7 @@ impl Reply {
             Command::RestartService { service } | Command::UndoRollout { service, .. } => {
                 Some(&*service.stack)
             }
-            // The services may belong to several stacks, but the response has room for only one version.
+            // The services may belong to several stacks, but the response has only one version.
             Command::ScaleServices { replicas } => replicas.first().map(|(name, _)| &*name.stack),
             _ => None,
         };

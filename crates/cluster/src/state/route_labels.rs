@@ -1,4 +1,5 @@
-//! Finds the services whose labels declare routes, and reads these labels.
+//! Finds the services whose labels declare HTTP routes for the built-in proxies, and reads these labels. A
+//! *run* is a service that stands for one container of `wharf run` or `docker run`.
 
 use super::State;
 use crate::{
@@ -9,11 +10,13 @@ use std::sync::Arc;
 use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
 
 /// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its
-/// stack.
+/// stack. With `reads_traefik`, Traefik's labels are read besides Wharf's own.
 #[must_use]
 pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
     let labels = [&spec.template.container.labels, &spec.labels];
-    // The containers of one service of Docker Compose need equal routers.
+    // Docker Compose creates each replica as a run of its own. These must get equal routers to share their
+    // requests, so the name of their Compose service is used. The containers of one service of Docker Compose
+    // need equal routers.
     let name = match spec.template.container.labels.get("com.docker.compose.service") {
         Some(compose_service) if spec.run.is_some() => compose_service,
         _ => name,
@@ -23,8 +26,9 @@ pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) ->
 
 /// Returns the services whose labels may declare something, oldest first.
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
-    // When the level rises, the cluster decides whether the labels of existing containers are meant for
-    // Traefik.
+    // Runs have routes only from feature level 6 on. When the level rises, the cluster decides whether the
+    // labels of existing containers are meant for a Traefik that is still in use. When the level rises, the
+    // cluster decides whether the labels of existing containers are meant for Traefik.
     let serves_containers = state.level() >= Level::SIXTH;
     state.services().filter(move |service| {
         !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
@@ -36,8 +40,11 @@ fn may_have_routes(spec: &ServiceSpec) -> bool {
     may_get_requests(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
 }
 
-/// Returns whether proxies may send requests to the tasks of a spec. Jobs and single commands only have the
-/// labels and names of their service as a copy. Users of a node's socket have no rights in the cluster.
+/// Returns whether proxies may send requests to the tasks of a spec. They may not for:
+///
+/// * jobs and one-off commands, which have only copied the labels and names of their service
+/// * containers that were created at the Docker socket of a node, whose users have no permissions in the
+///   cluster
 pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
     let container = &spec.template.container;
     let is_single_command =
@@ -49,7 +56,8 @@ pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
     }
 }
 
-/// Returns all routers that the labels of a service declare, including Traefik's labels and the barriers.
+/// Returns all routers that the labels of a service declare, including Traefik's labels and invalid routers
+/// (*barriers*).
 pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
     let mut declarations = read_labels(name, [&service.template.container.labels, &service.labels], true);
     declarations.routers.append(&mut declarations.barriers);

@@ -1,4 +1,9 @@
-//! Applies the events about stacks and services (`events`), and keeps the records that follow from them.
+//! Applies the events about stacks and services, and keeps the records that follow from them.
+//!
+//! * `events`: stacks, specs, templates and rollouts; `canaries`: which versions are canaries
+//! * `change_records`: what a joint rollback of several services needs to know
+//! * `image_updates`, `scaling`: the histories of automatic image updates and of autoscaling
+//! * `run_queue`: which queued runs of a job can start
 
 pub(crate) mod canaries;
 pub(crate) mod change_records;
@@ -14,7 +19,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Returns the stack of a run. The names of other services tell their stack.
+/// Returns the stack that owns a container of `wharf run` or `docker run`. Returns `None` for other services,
+/// whose names contain their stack.
 pub(super) fn find_run_owner(state: &State, id: ServiceId) -> Option<&str> {
     let run = state.service(id).filter(|service| service.is_run());
     run.map(|run| find_service_owner(&run.name, &run.spec))
@@ -22,7 +28,8 @@ pub(super) fn find_run_owner(state: &State, id: ServiceId) -> Option<&str> {
 
 /// Restores a service of a snapshot and its entries in the indexes.
 pub(super) fn restore(state: &mut State, service: Arc<Service>) {
-    // A new service may already have the name of one that is being removed.
+    // A service that is being removed is not in the index of names, because a new service may already have
+    // its name. A new service may already have the name of one that is being removed.
     if service.removing {
         state.removing_services.insert((service.name.clone(), service.id));
     } else {

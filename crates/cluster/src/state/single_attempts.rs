@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl State {
-    /// Returns whether the program of a task must start at most once. Runs and jobs with a schedule have
-    /// their own rules.
+    /// Returns whether the program of a task must start at most once. Containers of `wharf run` or `docker
+    /// run`, and jobs that run by a schedule or on request, have their own rules.
     #[must_use]
     pub fn is_single_attempt(&self, task: &Task) -> bool {
         let has_own_rules =
@@ -30,21 +30,27 @@ impl State {
     /// program may have started, and no user has asked for another start.
     #[must_use]
     pub fn is_last_attempt(&self, task: &Task) -> bool {
-        // An agent starts a task without asking again, so only its final report proves that it has not.
+        // A task with the desired state `Ready` is only prepared. Any other task may be started by its agent
+        // at any time, so only the agent's final report proves that it has not started. An agent starts a
+        // task without asking again, so only its final report proves that it has not.
         let may_have_started =
             task.node.is_some() && task.desired != DesiredState::Ready && !task.status.never_started;
         may_have_started && self.is_single_attempt(task) && !self.is_restart_requested(task)
     }
 
+    /// Returns whether a task was stopped on purpose, so that its slot may get another task.
     fn is_restart_requested(&self, task: &Task) -> bool {
         if task.desired == DesiredState::Remove {
             return true;
         }
         match task.stop_reason {
             None | Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown) => false,
-            // A server continues after a restart, an update or a copy of its volume. A job would do its work
-            // twice. The reason `Restarted` proves no request: it is also left over if a drain was undone
-            // just before the stop.
+            // The other reasons are deliberate stops, such as a restart, an update or a copy of a volume. A
+            // long-running service continues after these, but a job would do its work twice. Not even
+            // `Restarted` proves that a user has asked for that, because a task also gets this reason if a
+            // drain was undone just before its stop. A server continues after a restart, an update or a copy
+            // of its volume. A job would do its work twice. The reason `Restarted` proves no request: it is
+            // also left over if a drain was undone just before the stop.
             Some(_) => self.service(task.service).is_some_and(|service| !service.spec.mode.is_job()),
         }
     }
@@ -58,6 +64,7 @@ impl State {
             TaskState::Failed | TaskState::Rejected => !task.status.node_trouble && !task.lost,
             _ => false,
         };
+        // A later task that was stopped in favour of another task of the slot does not count as a successor.
         let is_successor = |other: &Task| other.id > task.id && !other.has_yielded_slot();
         !has_result
             && !task.is_wanted()

@@ -104,7 +104,8 @@ impl State {
 
     /// Returns whether `task` prevents the task of `claim`, which has the same slot, from running.
     fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
-        // A prepared task does not start before its desired state changes.
+        // A task with the desired state `Ready` is only prepared, and does not start before that state
+        // changes.
         if task.is_final() || claim.id == Some(task.id) || task.desired == DesiredState::Ready {
             return false;
         }
@@ -114,12 +115,14 @@ impl State {
         if service.writes_data(task.template_version) && service.writes_data(claim.template_version) {
             return self.may_share_data(service, task, claim);
         }
+        // No data is at risk, so a task on a node that is down is not waited for.
         task.node.is_none_or(|node| !self.is_down(node))
     }
 
-    /// Returns whether `task`, which has not ended and writes data, may write to the same data as
-    /// `claim`. A task on a node that is down may still run. It blocks tasks that may get the same node, and
-    /// all tasks if it writes to a network file system.
+    /// Returns whether `task`, which has not ended and writes data, may write to the same data as `claim`.
+    ///
+    /// That is always assumed unless its node is down. Then the task may still run, but its data is only at
+    /// risk if `claim` may get the same node, or if the data is on a network file system.
     fn may_share_data(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
         let Some(node) = task.node else { return true };
         !self.is_down(node)
@@ -136,6 +139,7 @@ impl State {
             || self.volumes_of(task).iter().any(|name| is_csi(name))
     }
 
+    /// Returns whether a template version writes to a volume that several nodes can reach.
     fn writes_shared(&self, service: &Service, version: u64) -> bool {
         let Some(template) = service.templates.get(&version) else { return false };
         template.spec.container.mounts.iter().filter(|mount| mount.holds_writable_data()).any(|mount| {

@@ -76,7 +76,7 @@ pub enum SnapshotItem {
     Registry(Arc<Registry>),
     /// Repository of the cluster for backups. (Since feature level 7.)
     ClusterRepository(Arc<crate::model::ClusterRepository>),
-    /// Source. (Since feature level 6.)
+    /// Git repository from which stacks are deployed. (Since feature level 6.)
     Source(Arc<crate::model::Source>),
     /// Account, group, permit, quota or provider. (Since feature level 5.)
     Access(Arc<AccessRecord>),
@@ -86,7 +86,7 @@ pub enum SnapshotItem {
     Audit(Arc<AuditRecord>),
     /// Server for the audit log. (Since feature level 5.)
     AuditServer(Arc<AuditServer>),
-    /// Target of messages. (Since feature level 6.)
+    /// Channel that gets notifications. (Since feature level 6.)
     Target(Arc<crate::model::NotifyTarget>),
     /// Silence of problems. (Since feature level 6.)
     Silence(Arc<crate::model::Silence>),
@@ -105,8 +105,9 @@ pub enum SnapshotItem {
 }
 
 impl SnapshotItem {
-    /// Returns what the item is for users, in the plural. Returns `None` for data that they would not miss,
-    /// because every cluster has it, and for parts of other items.
+    /// Returns the kind of the item as users know it, in the plural, to tell them which data a state
+    /// contains. Returns `None` for data that they would not miss, because every cluster has it, and for
+    /// parts of other items.
     #[must_use]
     pub fn name_user_data(&self) -> Option<&'static str> {
         Some(match self {
@@ -128,7 +129,9 @@ impl SnapshotItem {
             SnapshotItem::Target(_) => "targets of messages",
             SnapshotItem::Access(_) => "users, tokens or other settings for access",
             SnapshotItem::Registry(_) => "registries with settings or a login",
-            // The first controller is no data of users, and an item does not tell whether it is the first.
+            // Every cluster has a first controller, and an item does not tell whether it is the first. So
+            // controllers do not count. The first controller is no data of users, and an item does not tell
+            // whether it is the first.
             SnapshotItem::Controller(_)
             | SnapshotItem::Counters { .. }
             | SnapshotItem::Cluster(_)

@@ -29,6 +29,7 @@ impl State {
     /// Returns the source that a stack follows, as its main stack or as a preview.
     #[must_use]
     pub fn find_source_of(&self, stack: &str) -> Option<&Arc<Source>> {
+        // The name of a preview begins with the name of its source and a `-`, so each such prefix is tried.
         let mut prefix_sources = stack.match_indices('-').filter_map(|(end, _)| self.source(&stack[..end]));
         self.source(stack).or_else(|| prefix_sources.find(|source| source.stacks.contains_key(stack)))
     }
@@ -45,8 +46,8 @@ impl State {
             || (self.stack(stack).is_none() && self.find_source_of(stack).is_none())
     }
 
-    /// Returns the specs to which stacks return if their commits fail. The contents that they name have to
-    /// stay.
+    /// Returns the specs to which stacks are rolled back if their latest commits fail. The secrets, configs
+    /// and project files that these specs name must not be deleted.
     pub(crate) fn list_fallbacks(&self) -> impl Iterator<Item = &StackSpec> {
         let stacks = self.sources().flat_map(|source| source.stacks.values());
         stacks.filter_map(|stack| stack.trial.as_ref()?.fallback.as_deref())
@@ -64,7 +65,9 @@ pub(crate) fn redact_source(source: &mut Source) {
     source.secrets.values_mut().for_each(redact_blob);
     for stack in source.stacks.values_mut().map(Arc::make_mut) {
         for deployment in &mut stack.deployments {
-            Arc::make_mut(deployment).plan.iter_mut().for_each(redact_blob);
+            if let Some(plan) = &mut Arc::make_mut(deployment).plan {
+                redact_blob(plan);
+            }
         }
         if let Some(fallback) = stack.trial.as_mut().and_then(|trial| trial.fallback.as_mut()) {
             Arc::make_mut(fallback).volumes.values_mut().for_each(redact_volume);

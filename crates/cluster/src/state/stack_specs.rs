@@ -31,8 +31,9 @@ impl State {
         let used_networks: BTreeSet<&str> =
             containers.flat_map(|container| container.networks.keys().map(String::as_str)).collect();
         let networks = self.networks().filter(|network| {
-            // After a rollback, a service may use a network that the stack had no longer declared. It stays
-            // the stack's own: declared as external, it would outlive the stack.
+            // A network that the stack has dropped is `removing`, but a service may use it again after a
+            // rollback. It is then declared as the stack's own. Otherwise, it would be declared as external
+            // below, and would outlive the stack.
             let is_declared = !network.removing || used_networks.contains(&*network.name);
             is_owned(network.stack.as_deref()) && is_declared
         });
@@ -48,7 +49,9 @@ impl State {
             spec.files_mut(file.kind).insert(file.name.to_string(), declared);
         }
         declare_external_objects(&mut spec);
-        // Sources store this spec, so all controllers have to agree on it.
+        // Deployments from Git store this spec in the replicated state, so all controllers must compute the
+        // same spec. Those below feature level 7 do not add these secrets. Sources store this spec, so all
+        // controllers have to agree on it.
         if self.level() >= Level::SEVENTH {
             declare_backup_secrets(&mut spec);
         }

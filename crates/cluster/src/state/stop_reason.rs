@@ -17,18 +17,23 @@ impl State {
             return StopReason::ServiceRemoved;
         };
         let node = task.node.and_then(|node| self.node(node));
-        let is_node_lost =
-            node.map_or(task.node.is_some(), |node| task.lost || node.status.state == NodeState::Down);
+        let is_node_lost = match node {
+            Some(node) => task.lost || node.status.state == NodeState::Down,
+            // The task's node has left the cluster, unless the task never had one.
+            None => task.node.is_some(),
+        };
         if is_node_lost {
             return StopReason::NodeLost;
         }
         if node.is_some_and(|node| node.availability == Availability::Drained) {
             return StopReason::NodeDrained;
         }
+        // Apart from a drain, a node releases its tasks when its machine shuts down.
         if node.is_some_and(|node| node.must_release_tasks()) {
             return StopReason::NodeShutDown;
         }
-        // Controllers of a lower level cannot read the reasons that depend on this.
+        // Feature level 6 has added `Withdrawn`, `NodeTroubled` and `RunEnded`. Older controllers could not
+        // read them. Controllers of a lower level cannot read the reasons that depend on this.
         let has_sixth_level = self.level() >= Level::SIXTH;
         if has_sixth_level && self.is_slot_reclaimed(service, task) {
             return StopReason::Withdrawn;
@@ -39,18 +44,15 @@ impl State {
         if self.is_volume_leaving(task) {
             return StopReason::VolumeMoved;
         }
-        if self
-            .volumes_of(task)
-            .iter()
-            .filter_map(|name| self.volume(name))
-            .any(|volume| volume.hold.is_some())
-        {
+        if self.is_volume_held(task) {
             return StopReason::VolumeHeld;
         }
+        // A node in trouble cannot start tasks, so those that it has not prepared yet are replaced.
         let has_trouble = node.is_some_and(|node| !node.description.trouble.is_empty());
         if has_sixth_level && has_trouble && task.status.state < TaskState::Ready {
             return StopReason::NodeTroubled;
         }
+        // The tasks of a job that runs by a schedule or on request end with their run.
         if has_sixth_level && service.spec.has_runs() {
             return StopReason::RunEnded;
         }
@@ -90,6 +92,7 @@ impl State {
                     RolloutState::RollingBack | RolloutState::RollbackPaused | RolloutState::RolledBack
                 )
             });
+            // `restarted` counts the restarts that users have asked for.
             let is_restart = template.restarted != current.restarted && template.has_same_settings(current);
             return Some(if is_rollback {
                 StopReason::RolledBack
@@ -114,6 +117,11 @@ impl State {
         })
     }
 
+    /// Returns whether a volume of a task is being copied or restored, for which its tasks have to stop.
+    fn is_volume_held(&self, task: &Task) -> bool {
+        self.volumes_of(task).iter().filter_map(|name| self.volume(name)).any(|volume| volume.hold.is_some())
+    }
+
     /// Returns whether a task shares namespaces with another task that has ended or is stopping.
     fn has_ended_namespaces(&self, task: &Task) -> bool {
         let mut owners = task.allocation.iter().flat_map(|allocation| allocation.namespace_owners.values());
@@ -132,6 +140,7 @@ impl State {
                 Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown)
             );
             let was_preempted = matches!(previous.stop_reason, Some(StopReason::Preempted(_)));
+            // A task that was asked to stop before `task` existed was not stopped for it.
             previous.stopping >= task.created && !is_node_gone && !was_preempted
         })
     }

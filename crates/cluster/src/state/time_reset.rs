@@ -24,7 +24,7 @@ use std::{
 /// Callback that is called with each recorded time, and may change it.
 type Visit<'a> = &'a mut dyn FnMut(&mut Timestamp);
 
-/// Returns the state as it would be at the earlier time `to`.
+/// Returns the state as it is after its time was set back from `from` to `to`.
 pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State {
     let mut recorded = BTreeSet::new();
     for mut item in state.snapshot_items() {
@@ -32,6 +32,7 @@ pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State
     }
     let replacements = plan_replacements(recorded, to);
     let mut moved = State::default();
+    // Sessions of the console are dropped, because a login that began in the future would last too long.
     // A login that began in the future would last too long.
     for mut item in state.snapshot_items().filter(|item| !matches!(item, SnapshotItem::ConsoleSession(_))) {
         visit_records(&mut item, &mut |time| *time = replacements.get(time).copied().unwrap_or(*time));
@@ -43,24 +44,31 @@ pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State
 }
 
 /// Returns new values for as few times as possible, so that all keep their order and none is after `to`.
+///
+/// The latest time becomes `to`, the one before it `to - 1`, and so on, until a time is early enough already.
+/// For example, with `to` = 100, the times 50, 99, 500 and 700 become 50, 98, 99 and 100.
 fn plan_replacements(recorded: BTreeSet<Timestamp>, to: Timestamp) -> BTreeMap<Timestamp, Timestamp> {
     let free_times = (0..=to.0).rev().map(Timestamp);
     recorded.into_iter().rev().zip(free_times).take_while(|(time, replacement)| time > replacement).collect()
 }
 
 fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
+    // A deadline in the future keeps its distance. A deadline that has passed remains passed.
     let move_deadline = |time: &mut Timestamp| {
         *time = if *time > from { to.plus(time.duration_since(from)) } else { to.min(*time) };
     };
     match item {
-        SnapshotItem::Task(task) => Arc::make_mut(task).hold_until.iter_mut().for_each(move_deadline),
+        SnapshotItem::Task(task) => {
+            if let Some(hold_until) = &mut Arc::make_mut(task).hold_until {
+                move_deadline(hold_until);
+            }
+        }
         SnapshotItem::Silence(silence) => move_deadline(&mut Arc::make_mut(silence).until),
         SnapshotItem::Volume(volume) => {
             if let Some(csi) = &mut Arc::make_mut(volume).csi {
-                Arc::make_mut(csi)
-                    .refusals
-                    .values_mut()
-                    .for_each(|refusal| move_deadline(&mut refusal.until));
+                for refusal in Arc::make_mut(csi).refusals.values_mut() {
+                    move_deadline(&mut refusal.until);
+                }
             }
         }
         // The next attempt was planned with the wrong clocks, which may also have caused the failure.
@@ -74,6 +82,7 @@ fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
     }
 }
 
+/// Calls `visit` for each recorded time of an item.
 fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
     match item {
         SnapshotItem::Cluster(info) => visit_cluster(info, visit),
@@ -126,6 +135,7 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
     }
 }
 
+/// Calls `visit` for each of `times`, which may also be an optional time.
 fn visit_all<'a>(times: impl IntoIterator<Item = &'a mut Timestamp>, visit: Visit<'_>) {
     times.into_iter().for_each(visit);
 }

@@ -36,8 +36,8 @@ impl State {
         stack.volumes.get(&*volume.name).is_some_and(|spec| !spec.external).then_some(stack)
     }
 
-    /// Returns the settings for a volume's backups. They end with the volume's stack, which has their
-    /// secrets.
+    /// Returns the settings for a volume's backups, as long as its stack declares the volume. Without the
+    /// stack, the secrets of the backups are gone.
     #[must_use]
     pub fn active_backup_policy<'a>(&self, volume: &'a Volume) -> Option<&'a BackupPolicy> {
         let policy = volume.spec.backup.as_deref()?;
@@ -95,8 +95,9 @@ impl State {
 
     /// Returns whether a task of this template can have a volume of this name.
     fn may_use_volume(&self, template: &TaskTemplate, volume: &str) -> bool {
-        // Versions without this level assume that placeholders never expand to nothing. All replicas must
-        // decide alike.
+        // Controllers below feature level 4 assume that a placeholder never expands to an empty text, and all
+        // controllers must decide alike. Versions without this level assume that placeholders never expand to
+        // nothing. All replicas must decide alike.
         let allow_empty = self.level() >= Level::FOURTH;
         template.container.volume_names().any(|name| expand::may_expand_to(name, volume, allow_empty))
     }
@@ -104,9 +105,13 @@ impl State {
 
 pub(crate) fn redact_volume(spec: &mut VolumeSpec) {
     mask_volume_options(&mut spec.options);
-    spec.csi.iter_mut().for_each(|csi| mask_mount_flags(&mut Arc::make_mut(csi).mount_flags));
+    if let Some(csi) = &mut spec.csi {
+        mask_mount_flags(&mut Arc::make_mut(csi).mount_flags);
+    }
 }
 
+/// Rejects a volume that is being moved, or is *held*: its tasks are kept stopped while it is copied or
+/// restored.
 pub(crate) fn check_not_moved_or_held(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     if volume.hold.is_some() {
@@ -123,8 +128,8 @@ pub(crate) fn check_not_moved_or_held(state: &State, volume: &Volume) -> Result<
     }
 }
 
-/// Rejects a volume with a task of `wharf run` or `docker run`, which nothing would replace, unless it is
-/// being removed.
+/// Checks that all tasks of a volume would be replaced if they were stopped. A container of `wharf run` or
+/// `docker run` would not, so it is rejected unless it is being removed anyway.
 pub(crate) fn check_users_start_again(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let mut services = state.tasks_using_volume(&volume.name).filter_map(|task| state.service(task.service));
     match services.find(|service| service.is_run() && !service.removing) {

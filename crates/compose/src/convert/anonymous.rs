@@ -4,8 +4,11 @@
 use super::compose;
 use std::fmt::Write;
 
-/// Returns the name of the volume that a service has at `target`. The cluster expands the placeholder for the
-/// slot. Tasks of jobs start with an empty volume that is deleted with them, and has no name.
+/// Returns the name of the anonymous volume that a service has at `target`, such as
+/// `shop_db_var_lib-{{.Task.Slot}}` for `/var/lib`. The cluster expands the placeholder for the slot.
+///
+/// Returns `None` for a job. Each of its tasks starts with an empty volume without a name, which is deleted
+/// with the task.
 pub(super) fn volume_name(
     project: &compose::Project,
     service: &compose::Service,

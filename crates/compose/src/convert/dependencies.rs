@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 /// Returns the services that a service depends on.
 pub(super) fn convert_dependencies(service: &compose::Service) -> BTreeMap<String, cluster::Dependency> {
     let mut dependencies = service.depends_on.clone();
-    // A task that shares the namespaces of another task is replaced together with it anyway.
+    // `restart` restarts a service when its dependency is updated. A task that shares the namespaces of
+    // another task is replaced together with that task anyway, so `restart` is turned off for it.
     for owner in shared_namespaces(service).services() {
         dependencies.entry(owner.to_owned()).and_modify(|dependency| dependency.restart = false);
     }

@@ -17,8 +17,8 @@ pub(super) fn convert_device_requests(
     let mut requests = Vec::new();
     for request in reservations {
         let kind = device_kind(request)?;
-        // An ID with `=` is already a full name. A kind without a vendor, such as `gpu`, becomes Docker's
-        // default.
+        // A full name is `vendor.com/class=ID`. An ID with `=` is already one. A kind without a vendor, such
+        // as `gpu`, becomes Docker's default.
         let full_name = |id: &String| {
             if id.contains('=') {
                 id.clone()
@@ -28,6 +28,7 @@ pub(super) fn convert_device_requests(
                 format!("{DEFAULT_GPU_KIND}={id}")
             }
         };
+        // `share` is the part of each device that the task reserves.
         let share = request.share.unwrap_or(cluster::WHOLE_DEVICE);
         if request.ids.is_empty() {
             requests.push(cluster::DeviceRequest::Any { kind, count: request.count }.with_share(share));
@@ -51,6 +52,7 @@ fn device_kind(request: &compose::DeviceRequest) -> Result<String> {
             bail!("devices: with the driver cdi, device_ids must contain full names: vendor.com/class=name");
         }
         "" => {
+            // Without a driver, the first capability that is not part of a GPU's driver names the kind.
             let mut capabilities = request.capabilities.iter().map(String::as_str);
             capabilities.find(|name| !DRIVER_CAPABILITIES.contains(name)).unwrap_or("gpu")
         }

@@ -54,6 +54,8 @@ fn rename_marks(
     renamed
 }
 
+/// Returns the name of the secret with a service's encrypted variables. If that would be too long, a hash
+/// replaces the service's name.
 fn name_secret(project: &compose::Project, service: &str) -> String {
     let name = format!("{}_{service}.variables", project.name);
     if name.len() <= MAX_NAME_LENGTH {
@@ -84,7 +86,10 @@ pub(super) fn add_secret(
     container.files.push(cluster::FileUse {
         kind: FileKind::Secret,
         source,
+        // The cluster sets the version of the content.
         version: String::new(),
+        // This target tells the node to insert the values into the environment. No file is created, so the
+        // owner and the mode do not matter.
         target: ENVIRONMENT_TARGET.to_owned(),
         uid: 0,
         gid: 0,
@@ -113,7 +118,8 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
     let mut decrypted = Decrypted::default();
     let mut budget = MAX_BYTES;
     let values = project.encrypted.decrypt(keys, &mut decrypted.warnings)?;
-    let mut insert = |text: &str| {
+    // Replaces the marks in a text by their values. `budget` limits the total size of the results.
+    let mut insert_values = |text: &str| {
         insert_marked_values(text, &values, &mut budget)
             .context("the project is too large after decrypting it")
     };
@@ -124,7 +130,8 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
             &mut secret.origin
             && project.encrypted.find_variable(text).is_some()
         {
-            *text = insert(text)?;
+            *text = insert_values(text)?;
+            // A secret that only builds use is not stored in the cluster.
             if stored.contains(&secret.name) {
                 decrypted.secrets.insert(secret.name.clone(), text.clone().into_bytes());
             }
@@ -135,7 +142,7 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
         let mut environment = service.container.environment.clone();
         for (variable, value) in &environment {
             ensure!(
-                variable.len() + insert(value)?.len() <= MAX_VARIABLE_SIZE,
+                variable.len() + insert_values(value)?.len() <= MAX_VARIABLE_SIZE,
                 "services.{name}.environment: {variable:?} has more than the {MAX_VARIABLE_SIZE} bytes that Linux allows; use a secret"
             );
         }

@@ -44,6 +44,8 @@ pub(super) fn network_uses(
     network.networks().map(convert).collect()
 }
 
+/// Converts a port. Compose has a range of published ports, while the cluster stores either a single port or
+/// a range.
 pub(super) fn convert_port(port: &compose::Port) -> cluster::Port {
     let published = port.published.and_then(cluster::PortRange::single);
     cluster::Port {

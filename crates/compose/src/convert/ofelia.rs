@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 
 use super::{cluster, compose};
 
+/// Adds the jobs to `stack`. Fails if a job gets the name of another service or job.
 pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpec) -> Result<()> {
     for service in project.services.values() {
         let found = project.find_ofelia_jobs(service);
@@ -14,7 +15,9 @@ pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpe
             found.remove_labels(&mut spec.template.container.labels);
         }
         for (name, job) in found.jobs {
-            // The labels have the full name of a network, which may belong to another stack.
+            // ofelia's labels name a network by its full name. If the stack does not declare that network, it
+            // is declared as external. The labels have the full name of a network, which may belong to
+            // another stack.
             for network in job.template.container.networks.keys() {
                 let external = || cluster::NetworkSpec { external: true, ..cluster::NetworkSpec::default() };
                 stack.networks.entry(network.clone()).or_insert_with(external);

@@ -13,7 +13,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Returns the versions of canaries that remain when the service runs `version` in full.
+/// Returns the canary versions of `rollout` that still count as canaries when the service runs `version`:
+/// those that are still stored, and are not equivalent to `version`.
 pub(crate) fn list_other_versions(service: &Service, rollout: &Rollout, version: u64) -> Vec<u64> {
     let versions = rollout.canary_versions.iter().copied();
     versions
@@ -24,7 +25,7 @@ pub(crate) fn list_other_versions(service: &Service, rollout: &Rollout, version:
 }
 
 /// Begins or ends the canary of a service whose spec has just changed. `previous` is its rollout before the
-/// change.
+/// change. `kind` is the kind of the new rollout, or `None` if the template version is the same.
 pub(super) fn follow_change(
     state: &mut State,
     id: ServiceId,
@@ -33,26 +34,31 @@ pub(super) fn follow_change(
 ) {
     let Some(service) = state.service(id) else { return };
     let has_canary_settings = service.spec.canary.is_some();
+    // A change without a new rollout, such as scaling, leaves a canary as it is, unless it removes the canary
+    // settings.
     if has_canary_settings && kind.is_none() {
         return;
     }
     let version = service.template_version;
-    let mut versions =
+    let mut canary_versions =
         previous.map(|rollout| list_other_versions(service, rollout, version)).unwrap_or_default();
-    let is_update = has_canary_settings && kind == Some(NewRollout::Update);
+    let may_begin_canary = has_canary_settings && kind == Some(NewRollout::Update);
     let old_versions =
-        if is_update { list_versions_to_compare(state, service, previous) } else { BTreeSet::new() };
+        if may_begin_canary { list_versions_to_compare(state, service, previous) } else { BTreeSet::new() };
     if !old_versions.is_empty() {
-        versions.extend(
+        // The new version becomes a canary, together with the versions that are equivalent to it.
+        canary_versions.extend(
             service.templates.keys().filter(|other| service.has_equivalent_templates(**other, version)),
         );
     }
     change(&mut state.services, &id, |service| {
-        if let Some(rollout) = &mut service.rollout {
-            rollout.canary_versions = versions;
-            // New slots get this version, so it must be one that runs.
-            rollout.from =
-                old_versions.get(&rollout.from).or(old_versions.last()).copied().unwrap_or(rollout.from);
+        let Some(rollout) = &mut service.rollout else { return };
+        rollout.canary_versions = canary_versions;
+        // While the canary runs, new slots get the version `from`, so that must be a version that runs.
+        if !old_versions.contains(&rollout.from)
+            && let Some(newest) = old_versions.last()
+        {
+            rollout.from = *newest;
         }
     });
 }
@@ -67,8 +73,9 @@ pub(crate) fn list_versions_to_compare(
 ) -> BTreeSet<u64> {
     let was_canary =
         |version: u64| previous.is_some_and(|rollout| rollout.canary_versions.contains(&version));
-    // A return to the version before the last update must be fast, also if it is made with a file or a
-    // commit.
+    // A return to the version before the last update must be fast, so it gets no canary. That also holds if
+    // the user applies the old file or commit instead of asking for a rollback. A return to the version
+    // before the last update must be fast, also if it is made with a file or a commit.
     let is_return = previous.is_some_and(|rollout| {
         rollout.from == service.template_version
             && matches!(

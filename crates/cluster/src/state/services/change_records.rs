@@ -19,13 +19,15 @@ use crate::{
 /// Largest number of unfinished changes, and of finished changes, that a service remembers.
 const MAX_NUMBERS: usize = 16;
 
-/// Returns the number of the change whose events are being applied. The event of its stack comes first.
+/// Returns the number of the change whose events are being applied. That is the stack's present version,
+/// because the stack's event is applied before those of its services.
 fn find_number(state: &State, name: &ServiceName) -> u64 {
     state.stack(&name.stack).map_or(0, |stack| stack.version)
 }
 
 /// Returns the record of a new service.
 pub(super) fn record_creation(state: &State, name: &ServiceName, spec: &ServiceSpec) -> ChangeRecord {
+    // A container of `wharf run` or `docker run` is not part of a stack's changes.
     if state.level() < Level::SEVENTH || spec.run.is_some() {
         return ChangeRecord::default();
     }
@@ -45,6 +47,8 @@ pub(super) fn record_update(
     rollout: Option<NewRollout>,
 ) -> ChangeRecord {
     let mut record = service.change.clone();
+    // A job that a rollback has restored counts as completed without running (`skipped_since`). That ends
+    // when the job gets other work.
     let has_same_work =
         spec.mode == service.spec.mode && !spec.has_runs() && spec.template.runs_like(&service.spec.template);
     if !has_same_work {
@@ -56,6 +60,9 @@ pub(super) fn record_update(
     match rollout {
         None => {}
         Some(NewRollout::Update) => {
+            // If the service has finished its earlier changes, its present state becomes the baseline. A job
+            // keeps its old baseline while other services have not finished these changes, so that it can
+            // still be rolled back with them.
             if let Some(baseline) = find_baseline(state, service)
                 && !is_ahead_of_its_change(state, service)
             {
@@ -68,6 +75,8 @@ pub(super) fn record_update(
             record.numbers.push(find_number(state, &service.name));
         }
         Some(NewRollout::Rollback) => {
+            // A rollback to the baseline keeps it. Any other rollback is like a change from the present
+            // state, if that is settled.
             if record.baseline.version() != Some(version) {
                 record.baseline = find_baseline(state, service).unwrap_or(record.baseline);
             }
@@ -80,6 +89,8 @@ pub(super) fn record_update(
 
 /// Records that a service has finished its changes, and has reached `baseline` with them.
 fn advance_baseline(record: &mut ChangeRecord, baseline: Baseline) {
+    // `finished` is an unbroken chain of changes that a rollback can undo. A baseline other than `Running`
+    // breaks it.
     if let (Baseline::Running(previous_version), Some(&number)) = (record.baseline, record.numbers.last()) {
         record.finished.push(FinishedChange { number, previous_version });
         record.finished.drain(..record.finished.len().saturating_sub(MAX_NUMBERS));

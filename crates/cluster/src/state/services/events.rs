@@ -39,63 +39,23 @@ impl Domain for Services {
                 state.stacks.remove(stack);
                 projects::remove_stack(state, stack);
             }
-            Event::ServiceCreated { id, name, spec } => {
-                advance_next_id(state, id.0);
-                state.service_names.insert(name.clone(), *id);
-                state.add_dependencies(name, spec);
-                state.add_placement_rules(*id, name, spec);
-                state.add_declared_ports(*id, spec);
-                let mut service = new_service(*id, name.clone(), spec, state.now);
-                service.change = change_records::record_creation(state, name, spec);
-                state.services.insert(*id, Arc::new(service));
-            }
+            Event::ServiceCreated { id, name, spec } => create_service(state, *id, name, spec),
             Event::ServiceUpdated { id, spec, template_version, rollout } => {
-                if let Some(service) = state.services.get(id).cloned() {
-                    state.remove_dependencies(&service.name, &service.spec);
-                    state.add_dependencies(&service.name, spec);
-                    state.remove_placement_rules(&service);
-                    state.add_placement_rules(*id, &service.name, spec);
-                    state.remove_published_ports(*id, &service.spec);
-                    state.add_declared_ports(*id, spec);
-                }
+                reindex_service(state, *id, spec);
                 let previous = state.services.get(id).and_then(|service| service.rollout.clone());
                 update_service(state, *id, spec, *template_version, *rollout);
                 super::canaries::follow_change(state, *id, previous.as_ref(), *rollout);
             }
             Event::ServiceRenamed { id, name, spec } => standalone::rename(state, *id, name, spec),
-            Event::ServiceRemoving { id, volumes } => {
-                if let Some(service) = state.services.get(id).cloned() {
-                    state.remove_dependencies(&service.name, &service.spec);
-                    state.remove_placement_rules(&service);
-                    state.remove_published_ports(*id, &service.spec);
-                }
-                // Below feature level 4, some controllers may have a version that does not change the time
-                // here.
-                let removal_time = (state.level >= Level::FOURTH).then_some(state.now);
-                if let Some(service) = get_mut(&mut state.services, id) {
-                    service.removing = true;
-                    service.removes_volumes = *volumes;
-                    service.rollout = None;
-                    service.updated = removal_time.unwrap_or(service.updated);
-                    state.service_names.remove(&service.name);
-                    state.removing_services.insert((service.name.clone(), *id));
-                }
-            }
-            Event::ServiceRemoved { id } => {
-                if let Some(service) = state.services.remove(id) {
-                    // A new service may already have the name.
-                    if state.service_names.get(&service.name) == Some(id) {
-                        state.service_names.remove(&service.name);
-                    }
-                    state.removing_services.remove(&(service.name.clone(), *id));
-                    projects::delete_unused(state, &service.name.stack);
-                }
-            }
+            Event::ServiceRemoving { id, volumes } => begin_removal(state, *id, *volumes),
+            Event::ServiceRemoved { id } => finish_removal(state, *id),
             Event::RolloutChanged { id, rollout } => {
                 change(&mut state.services, id, |service| service.rollout = Some(rollout.clone()));
             }
             Event::RollbackAccepted { id } => change(&mut state.services, id, |service| {
-                service.rollout.iter_mut().for_each(|rollout| rollout.is_accepted = true);
+                if let Some(rollout) = &mut service.rollout {
+                    rollout.is_accepted = true;
+                }
             }),
             Event::RunSkipped { id } => {
                 let now = state.now;
@@ -107,7 +67,9 @@ impl Domain for Services {
             Event::UnplacedExplained { id, template_version, reason, is_wait } => {
                 if let Some(service) = get_mut(&mut state.services, id) {
                     service.waits.retain(|version| version != template_version);
-                    service.waits.extend(is_wait.then_some(*template_version));
+                    if *is_wait {
+                        service.waits.push(*template_version);
+                    }
                     match reason {
                         Some(reason) => service.unplaced.insert(*template_version, reason.clone()),
                         None => service.unplaced.remove(template_version),
@@ -128,7 +90,7 @@ impl Domain for Services {
             Event::StackRemoved { stack } => Content::new("stack", stack, "removed", ""),
             Event::ServiceCreated { name, .. } => Content::new("service", name, "created", ""),
             Event::ServiceUpdated { id, rollout, spec, .. } => match rollout {
-                // No task of such a job is replaced.
+                // A job that runs by a schedule or on request replaces no tasks when it is updated.
                 _ if spec.has_runs() => Content::new("service", service(*id), "updated", ""),
                 Some(NewRollout::Update) => {
                     Content::new("service", service(*id), "updated", "its tasks are being replaced")
@@ -143,7 +105,8 @@ impl Domain for Services {
             }
             Event::ServiceRemoving { id, .. } => Content::new("service", service(*id), "removing", ""),
             Event::ServiceRemoved { id } => Content::new("service", service(*id), "removed", ""),
-            // The figures of a running canary change all the time.
+            // The statistics in the rollout of a running canary change all the time, and would flood the
+            // history.
             Event::RolloutChanged { rollout, .. }
                 if rollout.state == RolloutState::Updating
                     && rollout.canary_versions.contains(&rollout.to) =>
@@ -208,6 +171,59 @@ impl Domain for Services {
     }
 }
 
+fn create_service(state: &mut State, id: ServiceId, name: &ServiceName, spec: &Arc<ServiceSpec>) {
+    advance_next_id(state, id.0);
+    state.service_names.insert(name.clone(), id);
+    state.add_dependencies(name, spec);
+    state.add_placement_rules(id, name, spec);
+    state.add_declared_ports(id, spec);
+    let mut service = new_service(id, name.clone(), spec, state.now);
+    service.change = change_records::record_creation(state, name, spec);
+    state.services.insert(id, Arc::new(service));
+}
+
+/// Replaces the index entries of a service's present spec by those of `spec`.
+fn reindex_service(state: &mut State, id: ServiceId, spec: &ServiceSpec) {
+    let Some(service) = state.services.get(&id).cloned() else { return };
+    state.remove_dependencies(&service.name, &service.spec);
+    state.add_dependencies(&service.name, spec);
+    state.remove_placement_rules(&service);
+    state.add_placement_rules(id, &service.name, spec);
+    state.remove_published_ports(id, &service.spec);
+    state.add_declared_ports(id, spec);
+}
+
+/// Marks a service as being removed, and releases its name and ports. Its record stays until its tasks are
+/// gone.
+fn begin_removal(state: &mut State, id: ServiceId, removes_volumes: bool) {
+    if let Some(service) = state.services.get(&id).cloned() {
+        state.remove_dependencies(&service.name, &service.spec);
+        state.remove_placement_rules(&service);
+        state.remove_published_ports(id, &service.spec);
+    }
+    let Some(service) = get_mut(&mut state.services, &id) else { return };
+    service.removing = true;
+    service.removes_volumes = removes_volumes;
+    service.rollout = None;
+    // Below feature level 4, some controllers may have a version that does not change the time here.
+    if state.level >= Level::FOURTH {
+        service.updated = state.now;
+    }
+    state.service_names.remove(&service.name);
+    state.removing_services.insert((service.name.clone(), id));
+}
+
+/// Deletes the record of a service, and the uploaded project files that nothing needs any more.
+fn finish_removal(state: &mut State, id: ServiceId) {
+    let Some(service) = state.services.remove(&id) else { return };
+    // A new service may already have the name.
+    if state.service_names.get(&service.name) == Some(&id) {
+        state.service_names.remove(&service.name);
+    }
+    state.removing_services.remove(&(service.name.clone(), id));
+    projects::delete_unused(state, &service.name.stack);
+}
+
 fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, VolumeSpec>) {
     let now = state.now;
     if let Some(stack) = get_mut(&mut state.stacks, name) {
@@ -226,8 +242,12 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
     }
 }
 
-/// Returns the author of the template that a service gets with `spec`. After a rollback, it can differ from
-/// the author of the spec, and stays so when the service is scaled or restarted.
+/// Returns the author of the template that a service gets with `spec`. An author is the non-admin user who
+/// has written a spec; an admin's spec has none.
+///
+/// A rollback restores the author of the old template, which can differ from the author of the spec. A later
+/// change that keeps the spec's author and the container, such as scaling or a restart, keeps the template's
+/// author too.
 fn find_template_author(
     service: &Service,
     spec: &ServiceSpec,
@@ -275,6 +295,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
     }
 }
 
+/// Records a new or changed execution (one run) of a job.
 fn record_execution(service: &mut Service, execution: &Execution) {
     if !service.spec.parameters.is_empty() {
         return record_queued_execution(&mut service.executions, execution);
@@ -285,7 +306,9 @@ fn record_execution(service: &mut Service, execution: &Execution) {
         recorded.clone_from(execution);
         return;
     }
-    // Of consecutive skipped executions only the last is kept, so that they do not displace the running one.
+    // Of consecutive skipped executions only the last is kept, so that they do not push the running one out
+    // of the list. Of consecutive skipped executions only the last is kept, so that they do not displace the
+    // running one.
     let is_skipped = |execution: &Execution| execution.state == ExecutionState::Skipped;
     executions.pop_if(|last| is_skipped(last) && is_skipped(execution));
     executions.push(execution.clone());
@@ -300,6 +323,7 @@ fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Executio
         Err(position) => executions.insert(position, execution.clone()),
     }
     if executions.iter().filter(|recorded| recorded.has_ended()).count() > KEPT_PARAMETER_RUNS {
+        // The newest execution always stays, because the number of the next one follows from it.
         // The last one stays, because the next number follows from it.
         let ended = (0..executions.len() - 1).filter(|position| executions[*position].has_ended());
         if let Some(oldest) = ended.min_by_key(|position| executions[*position].since) {
@@ -308,12 +332,14 @@ fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Executio
     }
 }
 
-/// Prepares a service for the schedule of a new spec. New times count from now on, so that the due times of
-/// the past are not taken for missed ones.
+/// Prepares a service for the schedule of a new spec. A changed schedule counts from now on, so that its due
+/// times in the past are not treated as missed runs.
 fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     let get_times = |spec: &ServiceSpec| {
         spec.active_schedule().map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()))
     };
+    // The executions are forgotten if the job no longer has any, or changes between a schedule and
+    // parameters.
     if !spec.has_runs() || spec.parameters.is_empty() != service.spec.parameters.is_empty() {
         service.executions.clear();
     }
@@ -349,6 +375,7 @@ fn update_service(
     let author = find_template_author(service, spec, template_version, rollout);
     service.spec = spec.clone();
     if let Some(rollout) = rollout {
+        // `from` is derived from the previous rollout and template version, which `service` still has here.
         service.rollout = Some(Rollout {
             state: match rollout {
                 NewRollout::Update => RolloutState::Updating,
@@ -405,8 +432,9 @@ fn prune_templates(service: &mut Service, versions_in_use: &BTreeSet<u64>) {
         .collect();
 }
 
-/// Returns the version that a rollback from `to` restores: the previous version, or the one before it if the
-/// update to the previous version was never completed. The result is never `to` itself.
+/// Returns the version to which a new rollout to `to` would be rolled back. That is the service's present
+/// version, or the one before it if the update to the present version was never completed. The earlier
+/// version is not used if it is `to` itself, or a canary that was never promoted.
 fn find_rollback_version(service: &Service, to: u64) -> u64 {
     match &service.rollout {
         Some(rollout)

@@ -5,10 +5,7 @@
 use crate::{
     event::{Event, NewRollout},
     ids::Timestamp,
-    model::{
-        ImageCandidate, ImageHistory, ImageLabels, ImageParts, Service, ServiceSpec, has_same_digest,
-        is_default,
-    },
+    model::{ImageHistory, ImageLabels, ImageParts, Service, ServiceSpec, has_same_digest, is_default},
     state::{
         State,
         domain::{Domain, change},
@@ -21,8 +18,8 @@ use std::sync::Arc;
 const MAX_SKIPPED: usize = 32;
 
 impl State {
-    /// Returns the labels of other tools that make services follow new images; `None` if an admin has not
-    /// chosen any.
+    /// Returns the settings for the labels of other tools, such as Watchtower, that make services follow new
+    /// images; `None` if an admin has not chosen any.
     #[must_use]
     pub fn image_labels(&self) -> Option<&ImageLabels> {
         self.cluster.as_ref()?.image_labels.as_deref()
@@ -38,17 +35,22 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Op
         return;
     }
     let history = Arc::make_mut(&mut service.image_history);
+    // The results of earlier checks no longer apply. Time 0 makes the next check due at once.
     history.checked = Timestamp(0);
     history.unanswered = None;
     history.postponed = None;
     if old == new {
         return;
     }
+    // The replaced image is skipped from now on, if a digest identifies it. The chosen image is no longer
+    // skipped.
     if ImageParts::split(old).digest.is_some() {
         history.skipped.push(old.clone());
     }
     history.skipped.retain(|skipped| !has_same_digest(skipped, new));
     history.skipped.drain(..history.skipped.len().saturating_sub(MAX_SKIPPED));
+    // `declared` is the image that a user has chosen last, and `installed` is the last automatic update since
+    // then.
     if rollout != Some(NewRollout::Rollback) {
         history.declared = new.clone();
         history.installed = None;
@@ -65,7 +67,9 @@ impl Domain for ImageUpdates {
                 change(&mut state.services, id, |service| service.image_history = history.clone());
             }
             Event::ImageLabelsSet { labels } => {
-                state.cluster.iter_mut().for_each(|info| info.image_labels.clone_from(labels));
+                if let Some(info) = &mut state.cluster {
+                    info.image_labels.clone_from(labels);
+                }
             }
             _ => {}
         }
@@ -79,21 +83,28 @@ impl Domain for ImageUpdates {
     }
 }
 
+/// Returns the action and the message for the cluster's history, if the change is of interest to users.
 fn describe_change(old: &ImageHistory, new: &ImageHistory) -> Option<(&'static str, String)> {
     if let Some(installed) = &new.installed
         && old.installed != new.installed
     {
         return Some(("image updated", format!("{} to {}", installed.replaced, installed.image)));
     }
-    let is_new_candidate = |best: &&ImageCandidate| !old.candidates.contains(best) && !new.skips(&best.image);
-    match (new.candidates.first().filter(is_new_candidate), &new.unanswered, &new.postponed) {
-        (Some(best), ..) => Some(("image available", best.image.clone())),
-        (_, Some(failure), _) if old.unanswered.is_none() => {
-            Some(("image check failed", failure.reason.clone()))
-        }
-        (.., Some(failure)) if old.postponed.is_none() => {
-            Some(("image update postponed", failure.reason.clone()))
-        }
-        _ => None,
+    if let Some(best) = new.candidates.first()
+        && !old.candidates.contains(best)
+        && !new.skips(&best.image)
+    {
+        return Some(("image available", best.image.clone()));
     }
+    if let Some(failure) = &new.unanswered
+        && old.unanswered.is_none()
+    {
+        return Some(("image check failed", failure.reason.clone()));
+    }
+    if let Some(failure) = &new.postponed
+        && old.postponed.is_none()
+    {
+        return Some(("image update postponed", failure.reason.clone()));
+    }
+    None
 }

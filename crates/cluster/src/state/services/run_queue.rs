@@ -11,6 +11,7 @@ impl State {
     /// Returns the waiting executions of a job that can start now, oldest first, each with a free slot.
     pub(crate) fn list_startable_runs<'a>(&self, job: &'a Service) -> Vec<(&'a Execution, u32)> {
         let mut waiting = job.executions.iter().filter(|run| run.state == ExecutionState::Waiting).peekable();
+        // For such a job, `completions` is the number of its slots.
         let Mode::ReplicatedJob { completions: limit, .. } = job.spec.mode else { return Vec::new() };
         if job.removing || waiting.peek().is_none() {
             return Vec::new();
@@ -28,8 +29,9 @@ impl State {
             .map(|task| task.slot)
             .chain(running.filter_map(|run| run.slot.map(Slot::Replica)))
             .collect();
-        // After the limit was lowered, slots above it may still be taken.
         let free_slots = (1..=limit).filter(|slot| !taken_slots.contains(&Slot::Replica(*slot)));
-        waiting.zip(free_slots.take((limit as usize).saturating_sub(taken_slots.len()))).collect()
+        // After the limit was lowered, slots above it may still be taken. They count against the limit too.
+        let startable_count = (limit as usize).saturating_sub(taken_slots.len());
+        waiting.zip(free_slots.take(startable_count)).collect()
     }
 }

@@ -39,18 +39,18 @@ impl Domain for Tasks {
             }
             Event::TaskPlaced { id, node, allocation } => {
                 let now = state.now;
-                if let Some(task) = get_mut(&mut state.tasks, id) {
-                    task.node = Some(*node);
-                    task.claimed_node = None;
-                    task.allocation.clone_from(allocation);
-                    task.status.state = TaskState::Assigned;
-                    task.status.since = now;
-                    remove_unplaced(&mut state.unplaced_tasks, task);
-                    add_to_load(state, *id);
-                }
+                let Some(task) = get_mut(&mut state.tasks, id) else { return };
+                task.node = Some(*node);
+                task.claimed_node = None;
+                task.allocation.clone_from(allocation);
+                task.status.state = TaskState::Assigned;
+                task.status.since = now;
+                remove_unplaced(&mut state.unplaced_tasks, task);
+                add_to_load(state, *id);
             }
             Event::TaskMoving { id, moving } => {
                 if let Some(moving) = moving {
+                    // The number of a move is taken from the same sequence as the ids of tasks and services.
                     advance_next_id(state, moving.number);
                 }
                 if let Some(task) = get_mut(&mut state.tasks, id) {
@@ -160,7 +160,8 @@ impl Domain for Tasks {
     }
 
     fn is_repeatable(&self, state: &State, event: &Event) -> bool {
-        // True if an earlier task of the slot has ended by itself.
+        // A slot in a crash loop would fill the history, so its records are merged once an earlier task of
+        // the slot has ended by itself.
         let follows_failure = |id: TaskId| {
             state.task(id).is_some_and(|task| {
                 let mut earlier_tasks =
@@ -212,7 +213,9 @@ impl Domain for Tasks {
                     .as_ref()
                     .is_some_and(|container| container.phase == ContainerPhase::Exited);
                 queue.needs_scheduling |= report.state.is_final() || has_exited;
-                // Tasks wait for a service that wakes, also if they only run a command in it.
+                // Tasks may be waiting for a service that wakes from zero replicas. Some, such as commands in
+                // its container, are not among its dependents below. Tasks wait for a service that wakes,
+                // also if they only run a command in it.
                 let service = state.task(report.task).and_then(|task| state.service(task.service));
                 queue.needs_scheduling |= report.state == TaskState::Running
                     && service.is_some_and(|service| service.spec.can_sleep());
@@ -238,7 +241,9 @@ impl Domain for Tasks {
                 queue.add_service_of(state, *id);
                 queue.add_namespace_users(state, *id);
             }
-            // On a drained node, the previous task may wait for this one, which has no node now.
+            // On a drained node, the slot's previous task may be waiting for this successor. The successor
+            // has now found no node, so the service has to decide again. On a drained node, the previous task
+            // may wait for this one, which has no node now.
             Event::TaskPending { id } => queue.add_service_of(state, *id),
             // These events can change where tasks may be placed.
             Event::TaskDisconnected { .. } | Event::TaskMoving { moving: None, .. } => {
@@ -259,7 +264,9 @@ fn create_task(
 ) {
     advance_next_id(state, id.0);
     let restarts = count_restarts(state, service, slot, template_version);
-    // The previous task in the slot of a job with parameters or with a schedule may belong to another run.
+    // A job with parameters or with a schedule runs many times. The previous task of the slot may belong to
+    // an earlier run, and then this task is no restart. The previous task in the slot of a job with
+    // parameters or with a schedule may belong to another run.
     let restarts = if restarts > 0 && begins_run(state, id, service, slot) { 0 } else { restarts };
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {
@@ -297,6 +304,8 @@ fn begins_run(state: &State, id: TaskId, service: ServiceId, slot: Slot) -> bool
         if run.slot.is_some() {
             return run.first_task == Some(id);
         }
+        // A run of a job with a schedule has all slots. It begins in this slot if none of the slot's tasks is
+        // of that run.
         let is_in_progress = run.first_task.is_some() && !run.has_ended();
         state.level() >= Level::SEVENTH
             && is_in_progress
@@ -304,6 +313,7 @@ fn begins_run(state: &State, id: TaskId, service: ServiceId, slot: Slot) -> bool
     })
 }
 
+/// Gives a task another node after a live migration. It keeps its addresses in the cluster's networks.
 fn move_task(state: &mut State, id: TaskId, node: NodeId) {
     remove_from_load(state, id);
     let Some(task) = get_mut(&mut state.tasks, &id) else { return };
@@ -322,9 +332,10 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
     let is_first_stop_request = task.desired <= DesiredState::Running && desired > DesiredState::Running;
     // Below feature level 5, some controllers may have a version without the field `stop_reason`.
     let records_reason = is_first_stop_request && state.level >= Level::FIFTH && !task.is_final();
-    let stop_reason = records_reason.then(|| state.find_stop_reason(task, desired));
+    let stop_reason =
+        if records_reason { Some(state.find_stop_reason(task, desired)) } else { task.stop_reason };
     if let Some(task) = get_mut(&mut state.tasks, &id) {
-        task.stop_reason = stop_reason.or(task.stop_reason);
+        task.stop_reason = stop_reason;
         // Below feature level 4, some controllers may have a version without the field `stopping`.
         if is_first_stop_request && state.level >= Level::FOURTH {
             task.stopping = state.now;
@@ -398,7 +409,9 @@ fn report_task(state: &mut State, report: &TaskReport) {
     if status.visible_state() != before {
         status.since = now;
     }
-    // A standalone container has no addresses between two starts, and may get the same ones again.
+    // `kept_addresses` are those that the task has brought along from another node. They are released when
+    // the task reports other addresses. An empty list releases nothing, because a standalone container has no
+    // addresses between two starts, and may get the same ones again.
     task.kept_addresses.retain(|address| status.addresses.is_empty() || status.addresses.contains(address));
     standalone::update_ports(state, report.task);
 }

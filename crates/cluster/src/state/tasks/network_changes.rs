@@ -25,6 +25,7 @@ pub(super) fn connect(
 
 /// Records that a task has left a network.
 pub(super) fn disconnect(state: &mut State, id: TaskId, network: &Arc<str>) {
+    // A task's addresses are stored with the VXLAN id (VNI) of their network.
     let vni = state.network(network).map(|network| network.vni);
     let Some(task) = set_connection(state, id, network, None) else { return };
     task.fixed_addresses.remove(network);
@@ -49,6 +50,7 @@ fn set_connection<'a>(
     if let Some(load) = task.node.and_then(|node| state.loads.get_mut(&node))
         && load.tasks.contains(&id)
     {
+        // The load counts the tasks in each network: subtract the old membership, and add the new one.
         load.change_networks(was_connected.then_some(&**network), is_connected.then_some(&**network));
     }
     let task = get_mut(&mut state.tasks, &id)?;

@@ -60,6 +60,7 @@ pub(in crate::state) fn rename(
         let renamed = TemplateVersion { spec: Arc::new(spec.template.clone()), ..template.clone() };
         service.templates.insert(service.template_version, renamed);
     }
+    // The container's name is also its DNS alias in the networks that it has joined since its creation.
     for task in &tasks {
         let Some(task) = get_mut(&mut state.tasks, task) else { continue };
         let connections = task.connections.iter().map(|(network, aliases)| {
@@ -75,9 +76,13 @@ pub(in crate::state) fn rename(
     }
 }
 
-/// Replaces the name `before` by `now` in a container's names in a network.
-pub(crate) fn replace_alias<'a>(aliases: impl Iterator<Item = &'a mut String>, before: &str, now: &str) {
-    for alias in aliases.filter(|alias| **alias == before) {
-        now.clone_into(alias);
+/// Replaces `old_name` by `new_name` in a container's names in a network.
+pub(crate) fn replace_alias<'a>(
+    aliases: impl Iterator<Item = &'a mut String>,
+    old_name: &str,
+    new_name: &str,
+) {
+    for alias in aliases.filter(|alias| **alias == old_name) {
+        new_name.clone_into(alias);
     }
 }

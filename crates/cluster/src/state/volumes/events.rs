@@ -1,10 +1,14 @@
 //! Applies events about volumes. `Volume::nodes` are the nodes that a volume is on, which limit where its
 //! tasks run. `Node::volumes` is the data that a node has, according to its agent. The two can differ: a
 //! volume may have left a node that still has its data.
+//!
+//! A volume may have a *standby*, a second node to which its *writer* node sends copies. After the state was
+//! restored from a backup, `expects_data` marks such a volume until it is known which node has its data.
 
 use crate::{
     event::Event,
     ids::{NodeId, Timestamp},
+    level::Level,
     model::{
         BackupHistory, CsiVolume, NodeVolumes, PluginScope, Schedule, Service, Volume, VolumeSpec,
         find_volume_owner,
@@ -35,6 +39,7 @@ impl Domain for Volumes {
                     volume.standby_history.expects_data = false;
                 }
             }
+            // A task has been placed on the node, but has not used the volume there yet.
             Event::VolumeReserved { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.unused_on.insert(*node);
@@ -55,7 +60,10 @@ impl Domain for Volumes {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);
-                    volume.standby.take_if(|standby| standby.order.writer == *node);
+                    // Replication ends with the data on the writer.
+                    if volume.standby.as_ref().is_some_and(|standby| standby.order.writer == *node) {
+                        volume.standby = None;
+                    }
                 }
                 clear_volume_data(state, name, *node);
             }
@@ -63,27 +71,13 @@ impl Domain for Volumes {
                 state.volumes.remove(name);
             }
             Event::VolumesReported { node, held } => set_reported_volumes(state, *node, held.as_ref()),
+            // A node has reported data of a volume that the state does not know.
             Event::VolumeFound { name, .. } => {
                 let found =
                     Volume { found: true, ..new_volume(name, &None, &VolumeSpec::default(), state.now) };
                 state.volumes.insert(name.clone(), Arc::new(found));
             }
-            // The data may still be on the node.
-            Event::VolumeUnplaced { name, node } => {
-                crate::state::volumes::standby_events::abandon_copies(state, name, *node);
-                let is_node_gone =
-                    state.level() >= crate::level::Level::SEVENTH && state.node(*node).is_none();
-                if let Some(volume) = get_mut(&mut state.volumes, name) {
-                    // Backups had to fail without the node. That says nothing about those on the next node.
-                    if is_node_gone {
-                        volume.backups.failure = None;
-                        // A user has given up the lost data, or has chosen other data.
-                        volume.standby_history.expects_data = false;
-                    }
-                    volume.nodes.remove(node);
-                    volume.unused_on.remove(node);
-                }
-            }
+            Event::VolumeUnplaced { name, node } => unplace_volume(state, name, *node),
             Event::VolumeDeletionRequested { name, node, copied_by_move } => {
                 if let Some(node) = get_mut(&mut state.nodes, node) {
                     node.volumes.to_delete.insert(name.clone(), *copied_by_move);
@@ -178,8 +172,8 @@ impl Domain for Volumes {
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
-        // If the volume is a directory of a project, tasks on other nodes have to move to the directory's
-        // node.
+        // A volume can be a writable path of a Compose project. Once it is on a node, the tasks that use it
+        // on other nodes have to move there, so their services are reconciled.
         if let Event::VolumePlaced { name, .. }
         | Event::VolumeUnplaced { name, .. }
         | Event::VolumeRecorded { name, .. } = event
@@ -219,6 +213,21 @@ impl Domain for Volumes {
     }
 }
 
+/// Records that a volume is no longer on a node. Its data may still be there.
+fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
+    super::standby_events::abandon_copies(state, name, node);
+    let is_node_gone = state.level() >= Level::SEVENTH && state.node(node).is_none();
+    let Some(volume) = get_mut(&mut state.volumes, name) else { return };
+    if is_node_gone {
+        // Backups had to fail without the node. That says nothing about those on the next node.
+        volume.backups.failure = None;
+        // A user has given up the lost data, or has chosen other data.
+        volume.standby_history.expects_data = false;
+    }
+    volume.nodes.remove(&node);
+    volume.unused_on.remove(&node);
+}
+
 /// Creates the record of a volume, or gives the existing volume a new spec.
 fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) {
     let now = state.now;
@@ -234,10 +243,13 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     if find_repository(&volume.spec) != find_repository(spec) {
         volume.backups.check = None;
     }
+    // `global` is the scope of the old driver's plugin, and says nothing about another driver.
     volume.global &= volume.spec.driver == spec.driver;
     volume.spec = spec.clone();
-    // A volume that was known only from a node's report belongs to no stack yet. A volume with backups
-    // belongs to the stack that has their secrets.
+    // A volume keeps its stack, except in three cases: it was known only from a node's report and has no
+    // stack yet, it has backups, whose secrets are in the declaring stack, or it is a path of that stack's
+    // project. A volume that was known only from a node's report belongs to no stack yet. A volume with
+    // backups belongs to the stack that has their secrets.
     let was_only_reported = std::mem::take(&mut volume.found);
     if was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
         volume.stack.clone_from(stack);

@@ -20,16 +20,16 @@ impl State {
             .filter(move |volume| volume.spec.directory.is_some() && find_volume_owner(volume) == stack)
     }
 
-    /// Returns a directory of a container that another node has, so that a task on `node` would only see a
-    /// copy.
+    /// Returns a directory volume of a container that is tied to another node than `node`. A task on `node`
+    /// would only see a fresh copy of the project's files, without the written data.
     #[must_use]
     pub fn find_directory_elsewhere(&self, container: &ContainerSpec, node: NodeId) -> Option<&Arc<Volume>> {
         let mut volumes = container.directory_mounts().filter_map(|mount| self.volume(&mount.volume));
         volumes.find(|volume| volume.is_directory_elsewhere(node))
     }
 
-    /// Returns the files of a directory whose version in the project has not arrived, because a container has
-    /// changed them.
+    /// Returns the conflicts of a directory volume: the files that were not updated from the project, because
+    /// a container has changed them.
     #[must_use]
     pub fn list_conflicts(&self, volume: &Volume) -> Vec<String> {
         let nodes = volume.nodes.keys().filter_map(|node| self.node(*node));

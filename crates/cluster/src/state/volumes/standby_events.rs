@@ -4,7 +4,8 @@
 //! *standby*. The standby becomes the writer by a planned *handover*, or by a *failover* after the writer was
 //! lost. Volumes that are copied together form a *unit*, and an *order* tells both nodes their roles. Copies
 //! are marked with the *epoch* of their order; copies of *abandoned* epochs may have data that no other node
-//! has.
+//! has, so their nodes save them as snapshots (`standby/leftovers.rs`). Epochs are taken from the sequence of
+//! the state's ids.
 
 use crate::{
     event::Event,
@@ -21,8 +22,9 @@ use std::sync::Arc;
 /// Largest number of failovers that a volume records.
 const MAX_FAILOVERS: usize = 10;
 
-/// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The remaining copies
-/// become snapshots.
+/// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The copies of all
+/// epochs so far are then abandoned. They are also abandoned if the volume's writer is unknown since a
+/// recovery (`expects_data`).
 pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
     let next_epoch = state.next_id;
     domain::change(&mut state.volumes, name, |volume| {
@@ -30,13 +32,15 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
         let history = &mut volume.standby_history;
         if ended_record.is_some() || history.expects_data {
             history.abandoned_epochs = 0..next_epoch;
-            history.former_nodes.extend(ended_record.and_then(|record| record.order.standby));
+            if let Some(standby) = ended_record.and_then(|record| record.order.standby) {
+                history.former_nodes.insert(standby);
+            }
         }
     });
 }
 
-/// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where
-/// the volumes are, and the leader then forms new units.
+/// Ends all units of a *recovered* state, such as one from a backup, whose roles may be out of date. The
+/// reports of the nodes show where the volumes are, and the leader then forms new units.
 pub(crate) fn forget_units(state: &mut State) {
     let next_epoch = state.next_id;
     let in_units = state
@@ -47,6 +51,8 @@ pub(crate) fn forget_units(state: &mut State) {
             volume.standby = None;
             volume.standby_history.expects_data = true;
             let epochs = &mut volume.standby_history.abandoned_epochs;
+            // The state knows nothing about the epochs after its last one, so these are abandoned. A range of
+            // abandoned epochs that exists already is extended.
             let first = if epochs.end == 0 { order.epoch.saturating_add(1) } else { epochs.start };
             *epochs = first..next_epoch;
             volume.standby_history.former_nodes.extend(order.standby);
@@ -79,7 +85,10 @@ impl Domain for Standbys {
                 domain::change(&mut state.volumes, name, |volume| {
                     volume.standby_history.former_nodes.insert(*from);
                     let failovers = &mut volume.standby_history.failovers;
-                    failovers.extend(failover.clone());
+                    // A handover has no `failover`.
+                    if let Some(failover) = failover {
+                        failovers.push(failover.clone());
+                    }
                     if failovers.len() > MAX_FAILOVERS {
                         failovers.remove(0);
                     }

@@ -4,6 +4,10 @@
 //! The *writer* is the node on which the volumes are used. It sends copies of them to the *standby* node. The
 //! standby becomes the writer by a planned *handover*, or by a *failover* after the writer was lost. The
 //! unit's *order* names both nodes and the current phase.
+//!
+//! A state that was restored from a backup may predate a failover, so it cannot tell which node has a
+//! volume's latest data. Such a volume `expects_data`, and each node `awaits_report` until its agent has
+//! reported its volumes.
 
 use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
@@ -20,7 +24,7 @@ use std::collections::BTreeMap;
 /// Volumes that are copied at one moment, and fail over together.
 #[derive(Clone, Debug)]
 pub struct Unit<'a> {
-    /// Replicated record.
+    /// Record of the unit, which is stored in each of its volumes.
     pub record: &'a Standby,
     /// Volumes, by name. There is at least one.
     pub volumes: Vec<&'a Volume>,
@@ -71,7 +75,8 @@ impl Unit<'_> {
             return Err(Obstacle(format!("its standby {} cannot start tasks at present", standby.name)));
         }
         for volume in &self.volumes {
-            if !volume.nodes.keys().eq([&order.writer]) {
+            let is_only_on_writer = volume.nodes.keys().eq([&order.writer]);
+            if !is_only_on_writer {
                 return Err(Obstacle(format!("volume {} is on several nodes", volume.name)));
             }
             check_not_moved_or_held(state, volume).map_err(|reason| Obstacle(reason.to_string()))?;
@@ -79,7 +84,8 @@ impl Unit<'_> {
         Ok(standby)
     }
 
-    /// Checks that the writer could hand the volumes over in a short time.
+    /// Checks that the writer could hand the volumes over in a short time, and that the tasks which stop for
+    /// it would start again.
     ///
     /// # Errors
     /// With the reason why it could not.
@@ -88,10 +94,10 @@ impl Unit<'_> {
         if let Some(delay) = &self.record.delay {
             return Err(Obstacle(format!("its copy is too old: {}", delay.reason)));
         }
-        let mut volumes = self.volumes.iter();
-        volumes
-            .try_for_each(|volume| check_users_start_again(state, volume))
-            .map_err(|reason| Obstacle(reason.to_string()))
+        for volume in &self.volumes {
+            check_users_start_again(state, volume).map_err(|reason| Obstacle(reason.to_string()))?;
+        }
+        Ok(())
     }
 }
 
@@ -116,8 +122,11 @@ impl State {
         self.list_standby_units().into_iter().find(|unit| *unit.record.order.unit == *id)
     }
 
-    /// Returns the node of a volume that should be in a unit. Tasks on that node wait until the volume is in
-    /// it.
+    /// Returns the writer of a volume that should be in a unit. Tasks on that node wait until the volume is
+    /// in one.
+    ///
+    /// A volume should be in a unit if it declares a standby, is not being removed, and is on exactly one
+    /// node. That node must support standbys, unless the volume is in a unit already.
     #[must_use]
     pub fn find_standby_writer(&self, volume: &Volume) -> Option<NodeId> {
         if volume.spec.standby.is_none() || volume.removing || volume.nodes.len() != 1 {
@@ -128,8 +137,8 @@ impl State {
         (supports_standbys || volume.standby.is_some()).then_some(node)
     }
 
-    /// Returns the nodes that may have taken over a volume after a recovered state was written, and have not
-    /// reported their volumes yet.
+    /// Returns the nodes that may have taken over a volume after the restored backup was written, and have
+    /// not reported their volumes yet.
     pub(crate) fn list_possible_writers(&self, volume: &Volume) -> Vec<&Node> {
         if !volume.standby_history.expects_data {
             return Vec::new();
@@ -138,7 +147,8 @@ impl State {
         nodes.filter(|node| node.volumes.awaits_report && node.description.keeps_standbys).collect()
     }
 
-    /// Checks that a recovered state cannot mistake a former writer of a volume for its last writer.
+    /// Checks that it is certain which node has the latest data of a volume. After a restore, that needs the
+    /// reports of all possible writers, and at most one node with data.
     pub(crate) fn check_writer_known(&self, volume: &Volume) -> Result<(), Obstacle> {
         if !volume.standby_history.expects_data {
             return Ok(());
@@ -162,11 +172,13 @@ impl State {
         Ok(())
     }
 
-    /// Checks that the services of some volumes could run on a node with their copies. The node may be down.
+    /// Checks that `node` can be the standby of `volumes`: it supports standbys, is neither cordoned nor
+    /// drained, and could run their services after a failover. The node may be down.
     pub(crate) fn check_standby_node(&self, volumes: &[&Volume], node: &Node) -> Result<(), Obstacle> {
         for volume in volumes {
             let users = self.services_using_volume(&volume.name);
             let services = users.iter().filter_map(|name| self.service_named(name));
+            // Containers of `wharf run` or `docker run` never change their node, so they are not checked.
             for service in services.filter(|service| !service.is_run()) {
                 self.check_follows_standby(service, node)?;
             }
@@ -184,15 +196,20 @@ impl State {
         if service.spec.mode.is_global() {
             return Err(Obstacle(format!("{name} is a global service, whose tasks never change their node")));
         }
+        // A volume without a standby would stay on the old node, and the service with it. Two kinds of
+        // volumes do not tie it there: those that all nodes can reach, and paths of the Compose project to
+        // which nothing has been written.
         let stays_behind = |used: &&str| match self.volume(used) {
             Some(other) => {
                 other.spec.standby.is_none() && !other.is_shared() && !other.is_unwritten_directory()
             }
+            // A name with a placeholder stands for one volume for each task, so there is no record to check.
             None => has_placeholder(used),
         };
         if let Some(other) = template.container.volume_names().find(stays_behind) {
             return Err(Obstacle(format!("{name} also needs volume {other}, which has no x-wharf-standby")));
         }
+        // The checks need a slot. The first one stands for all slots of the service.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
         let checked = check_placement_rules(candidate, node)
             .and_then(|()| self.check_socket_node(candidate, node))
@@ -200,8 +217,8 @@ impl State {
         checked.map_err(|reason| Obstacle(format!("{name} cannot run on {}: {reason}", node.name)))
     }
 
-    /// Returns each node beside the writer, or the reason why it cannot become the standby of these volumes
-    /// now.
+    /// Returns a result for each node except the writer: the node if it could become the standby of these
+    /// volumes now, and otherwise the reason.
     pub(crate) fn list_standby_candidates<'a>(
         &'a self,
         volumes: &[&Volume],
@@ -212,10 +229,10 @@ impl State {
             if !node.is_schedulable() {
                 return Err(Obstacle(format!("{} cannot start tasks at present", node.name)));
             }
-            let is_present = |volume: &&&Volume| {
+            let has_data_on_node = |volume: &&&Volume| {
                 node.volumes.holds(&volume.name) || node.volumes.to_delete.contains_key(&volume.name)
             };
-            match volumes.iter().find(is_present) {
+            match volumes.iter().find(has_data_on_node) {
                 Some(volume) => {
                     Err(Obstacle(format!("{} has other data of volume {}", node.name, volume.name)))
                 }
@@ -224,8 +241,8 @@ impl State {
         })
     }
 
-    /// Returns why a volume that declares a standby can have none that takes over. A volume without a node
-    /// needs none yet.
+    /// Returns why a volume that declares a standby has no usable standby and cannot get one. Returns `None`
+    /// if its standby is usable, if a node could become its standby, or if the volume is on no node yet.
     #[must_use]
     pub fn explain_missing_standby(&self, volume: &Volume) -> Option<Obstacle> {
         if volume.spec.standby.is_none() || volume.removing {
@@ -256,7 +273,10 @@ impl State {
         Some(first_obstacle.unwrap_or_else(|| Obstacle("the cluster has no other node".to_owned())))
     }
 
-    /// Checks that the standby of a volume allows a new task on a node.
+    /// Checks whether the replication of a volume allows a new task on `node`:
+    ///
+    /// * No task starts during a handover or a failover.
+    /// * The first task of a new volume decides its writer, so it needs a node that supports standbys.
     pub(crate) fn check_standby_placement(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
             && order.phase != StandbyPhase::Steady
@@ -266,12 +286,15 @@ impl State {
             let standby = self.node_name(standby);
             return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
         }
-        // Without a suitable node, a service runs without a standby rather than not at all.
-        let is_new = volume.spec.standby.is_some()
+        let needs_first_writer = volume.spec.standby.is_some()
             && volume.nodes.is_empty()
             && self.nodes_with_volume_data(&volume.name).next().is_none();
-        let has_choice =
-            || self.nodes().any(|other| other.description.keeps_standbys && other.is_schedulable());
-        if is_new && has_choice() { check_standby_support(node) } else { Ok(()) }
+        // If no available node supports standbys, the service runs without a standby rather than not at all.
+        if needs_first_writer
+            && self.nodes().any(|other| other.description.keeps_standbys && other.is_schedulable())
+        {
+            return check_standby_support(node);
+        }
+        Ok(())
     }
 }
