@@ -206,7 +206,7 @@ impl Routing {
             nodes: serving.iter().copied().filter(|node| !network.nodes.contains_key(node)).collect(),
         });
         // Each command is tried on the state. It is dropped if it would change nothing, or would be rejected,
-        // for example because the network has no free subnet. A network may have no free subnet.
+        // for example because the network has no free subnet.
         commands
             .filter(|command| {
                 crate::handlers::derive_events(state, command).is_ok_and(|events| !events.is_empty())

@@ -289,7 +289,6 @@ fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
     let mut allowed = count_replicas(&service.spec).max(1);
     let mut highest = wanted;
     // A service that is at its quota already needs only this one check, and no binary search.
-    // A service that stays at its quota needs only this check.
     if allowed < highest && !is_allowed(allowed + 1) {
         return allowed;
     }

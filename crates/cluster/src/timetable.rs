@@ -104,8 +104,7 @@ impl Timetable {
         let find_in_period = |start: Timestamp| self.find_next(start).filter(|next| *next <= until);
         let mut last = find_in_period(after)?;
         // Millions of times may have been missed, so this is a binary search. `last` is always a due time,
-        // and no due time is later than `end` and not later than `until`. Millions of times may have been
-        // missed, so this is a binary search. No due time lies between `end` and `until`.
+        // and no due time is later than `end` and not later than `until`.
         let mut end = until;
         while find_in_period(last).is_some() && last < end {
             let middle = last.plus_millis(end.millis_since(last) / 2);

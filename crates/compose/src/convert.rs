@@ -64,7 +64,6 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
                     .map(|policy| files::name_backup_secrets(project, policy).into()),
                 standby: volume.standby,
                 // Only set for the volumes that the controllers create for writable paths of the project.
-                // The controllers decide which paths are volumes.
                 directory: None,
             };
             (volume.name.clone(), spec)
@@ -113,8 +112,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     let mut labels = convert_labels(service);
     encrypted::add_secret(project, &service.name, &mut container)?;
     // Swarm gives each service a label with the name of its stack, which files for Swarm use in placeholders.
-    // Only such services get the label, so that the specs of the others do not change. Files for Swarm build
-    // names from this label. Other services do not get it, so that they stay unchanged.
+    // Only such services get the label, so that the specs of the others do not change.
     if list_used_labels(&container).any(|label| label == NAMESPACE_LABEL) {
         labels.entry(NAMESPACE_LABEL.to_owned()).or_insert_with(|| project.name.clone());
     }
@@ -228,8 +226,7 @@ fn convert_mount(
 ) -> Result<cluster::Mount> {
     let kind = match &mount.kind {
         // Docker's socket is replaced by the socket of the cluster's Docker endpoint, so that the container
-        // works with the cluster and not with its node. The container gets the endpoint of the cluster, as if
-        // it had been created there.
+        // works with the cluster and not with its node.
         compose::MountKind::Bind { source, .. } if is_docker_socket(Path::new(source)) => {
             cluster::MountKind::Bind {
                 source: CLUSTER_SOCKET.to_owned(),

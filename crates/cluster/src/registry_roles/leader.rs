@@ -209,7 +209,6 @@ impl ReplicaReports {
             return Decision::Wait;
         }
         // The roles stay the same, but get a new version. That voids the `in_sync` proposals of the primary's
-        // previous process, which may still be on their way. The new version voids the proposals of the
         // previous process, which may still be on their way.
         change(roles.clone())
     }

@@ -88,8 +88,7 @@ pub struct RecordPlan {
 #[must_use]
 pub fn find_domain<'a>(domains: &'a BTreeSet<String>, host: &str) -> Option<&'a String> {
     // Names with a DNS label that starts with `_`, such as `_acme-challenge`, belong to other protocols or
-    // hold the marks of ownership. Labels such as `_acme-challenge` and the marks of ownership belong to
-    // other protocols.
+    // hold the marks of ownership.
     let is_site = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label.starts_with('_'));
     domains.iter().filter(|domain| is_site && is_within(host, domain)).max_by_key(|domain| domain.len())
 }
@@ -136,8 +135,7 @@ pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     let advertised = parse(&node.description.address);
     let interface_addresses: Vec<IpAddr> = node.description.addresses.iter().filter_map(parse).collect();
     // A machine without a public IPv4 address of its own is behind a NAT gateway, which usually blocks
-    // incoming IPv6 connections too. So its own addresses only count if one of them is IPv4. A gateway that
-    // translates IPv4 usually blocks incoming connections of IPv6, too.
+    // incoming IPv6 connections too. So its own addresses only count if one of them is IPv4.
     let mut candidates = Vec::from_iter(advertised);
     if interface_addresses.iter().any(IpAddr::is_ipv4) {
         candidates.extend(interface_addresses);
@@ -261,8 +259,7 @@ pub fn plan_records(
         });
     }
     // If no node can serve the name, its records stay: the leader may be wrong about the nodes, and resolvers
-    // would cache that the name is missing. Without a successor, the addresses stay: the leader may be wrong
-    // about the nodes, and resolvers cache a missing name.
+    // would cache that the name is missing.
     let wanted = match nodes.choose(changeable) {
         Ok(wanted) => &wanted - &foreign,
         Err(status) => return keep_records(status),

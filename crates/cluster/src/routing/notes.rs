@@ -97,7 +97,6 @@ fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)>
             _ => continue,
         };
         // A router with invalid labels can become several broken routes, which would repeat the note.
-        // A barrier can stand before several routes.
         let note = (source.service.clone(), note);
         if !notes.contains(&note) {
             notes.push(note);

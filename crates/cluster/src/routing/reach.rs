@@ -82,7 +82,6 @@ impl Routing {
                 .tasks_of(service.id)
                 .filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
             // A global service keeps its tasks on nodes that are down, so these nodes are filtered out.
-            // A global service keeps its tasks on nodes that are down.
             let nodes = running.filter_map(|task| state.node(task.node?));
             let nodes = nodes.filter(|node| node.status.state != NodeState::Down);
             Reach::Nodes(nodes.filter_map(|node| node.description.address.parse().ok()).collect())

@@ -72,7 +72,7 @@ pub(super) fn find_need(
     if policy.min == 0 && tasks <= 1 {
         tasks = u32::from(wake_reason.is_some());
         // The wake reason explains a wake-up. When several tasks become one, the figures of the load explain
-        // it better, if there are any. The figures explain best why several tasks become one.
+        // it better, if there are any.
         if let Some(wake_reason) = wake_reason
             && (replicas == 0 || reason.is_empty())
         {

@@ -59,8 +59,7 @@ pub(super) struct ChangesWhileWaiting<'a> {
 impl NodeEntry<'_> {
     fn add_expected_task(&mut self, task: TaskId, service: ServiceId, template: &TaskTemplate) {
         // The task is added with an empty template, so it counts for spreading but takes no capacity. Its
-        // reservations go to `expected`, which only counts for the rank of the node. The empty template
-        // reserves nothing. `expected` only counts for the rank of the node.
+        // reservations go to `expected`, which only counts for the rank of the node.
         self.load.to_mut().add_task(task, service, &TaskTemplate::default());
         add_reservation(&mut self.expected, template.resources.reservations);
     }
@@ -158,8 +157,6 @@ impl<'a> ClusterView<'a> {
         entry.load.to_mut().assign_devices(task, allocation.as_ref());
         // The call records the task's volumes and networks on the node. Its result, the events of the
         // placement, is dropped, because the state machine creates them again when it applies the placement.
-        // This returns the events of the placement. The state machine creates them again when it applies the
-        // placement.
         drop(self.locations.add_placement(candidate, entry.node.id));
         entry.node.id
     }

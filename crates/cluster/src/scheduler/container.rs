@@ -35,7 +35,7 @@ pub fn choose_container_node(
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(&with_run, &empty_load);
     // A run is never preempted, so it must not take the capacity that a preemption has freed for an important
-    // task. A container is never preempted, so it must not take the room that was made for an important task.
+    // task.
     if state.has_priorities() {
         let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
         claims::hold_capacity(&mut view, &waiting.collect::<Vec<_>>());

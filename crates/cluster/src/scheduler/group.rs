@@ -217,8 +217,7 @@ impl<'a> Group<'a> {
     /// false if a task finds no node.
     pub(super) fn reserve_nodes(&self, view: &mut ClusterView<'_>) -> bool {
         // If other services use this service's namespaces, nothing is reserved. Their tasks would otherwise
-        // be placed beside a task that only appears to have a node. Other tasks would be placed beside an
-        // owner of namespaces that has no node.
+        // be placed beside a task that only appears to have a node.
         if view.has_namespace_users(self.service.id) {
             return true;
         }
@@ -262,8 +261,7 @@ impl<'a> Group<'a> {
         let mut changes = ChangesWhileWaiting::default();
         let Some(last) = self.tasks().max_by_key(|task| task.id) else { return changes };
         // Only the first tasks of a service with `depends_on` wait. A service with affinities is excepted,
-        // because affinities are about the tasks that nodes really have. Only the first tasks of a service
-        // wait. Affinities are about the tasks that nodes really have.
+        // because affinities are about the tasks that nodes really have.
         if self.has_replacements
             || self.service.spec.depends_on.is_empty()
             || self.state.has_affinities(self.service)

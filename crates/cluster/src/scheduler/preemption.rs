@@ -78,8 +78,7 @@ impl<'a> Search<'a> {
             let best = (0..self.plans.len()).min_by_key(|index| self.plans[*index].cost)?;
             let position = self.plans.swap_remove(best).position;
             // The plan may have been made for an earlier task, whose claim may have put a volume on another
-            // node since. So it is made again. The room was found for an earlier task, whose claim may have
-            // put a volume on another node.
+            // node since. So it is made again.
             if let Some(plan) = plan_on_node(position) {
                 // The node may have capacity for the next task too.
                 self.unexamined.push_front(position);

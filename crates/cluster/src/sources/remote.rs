@@ -120,8 +120,7 @@ impl Remote {
         }
         let (host, port) = parse_server(server, scheme.default_port()).ok_or_else(invalid)?;
         // For SSH, `git` decodes percent escapes before it looks for the server, so an escape could change
-        // the server. `%` is therefore only allowed for HTTP. For SSH, `git` decodes escapes before it looks
-        // for the server.
+        // the server. `%` is therefore only allowed for HTTP.
         let is_allowed = |c: char| {
             c.is_ascii_alphanumeric() || "-_./~+".contains(c) || (c == '%' && scheme != Scheme::Ssh)
         };

@@ -221,7 +221,6 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
         return Status::Failed(failed.message.to_string());
     }
     // A canary that is ready may wait for requests or for a person for any time, so it never times out.
-    // A canary may wait for requests or for a person for any time.
     if canary::is_ready(state, service) {
         return Status::Pending { progress: now };
     }
@@ -269,7 +268,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
         Mode::Global | Mode::GlobalJob => (working_slots > 0 && !has_open_slots) || service.skips_run(),
     };
     // The rollout has to end too. But it cannot end while a preempted slot has no node, so it is not awaited
-    // then. An update stays open while a slot has no node.
+    // then.
     if is_complete && (!is_updating || preempted_slots > 0) {
         Status::Works
     } else {
@@ -317,8 +316,7 @@ fn explain_slot_failure(
 pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now: Timestamp) -> Timestamp {
     let node = task.node.and_then(|node| state.node(node)).map(|node| &node.status);
     // The timeout is suspended in two cases. A node that is not ready says nothing about the commit, and a
-    // running job, such as a migration, must not be cut off. A lost node says nothing about the commit. A job
-    // such as a migration must not be cut off.
+    // running job, such as a migration, must not be cut off.
     let waits_for_node = !task.is_final() && node.is_some_and(|node| node.state != NodeState::Ready);
     if waits_for_node || (spec.mode.is_job() && task.is_wanted() && task.status.state == TaskState::Running) {
         return now;

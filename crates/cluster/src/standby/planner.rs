@@ -109,8 +109,7 @@ impl Planner {
             .iter()
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
         // A volume only changes its unit when its writer follows the current order. A new writer that left
-        // the unit before it has processed its promotion would treat the data as a mere copy. A new writer
-        // that left its unit before it has heard of its promotion would take the data for a mere copy.
+        // the unit before it has processed its promotion would treat the data as a mere copy.
         let may_change = |volume: &Volume| {
             volume.standby.as_ref().is_none_or(|record| {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
@@ -268,7 +267,7 @@ impl Planner {
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
         if age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
             // A stored delay is only cleared when a report shows a recent copy. A new leader has no such
-            // report yet. A new leader knows nothing yet.
+            // report yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
         }
         let find_error = |node: NodeId| {
@@ -283,8 +282,7 @@ impl Planner {
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = reason.unwrap_or_else(|| slow.to_owned());
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
-        // gives a slightly different time for the same copy, so a small difference is no change. Each report
-        // gives a slightly different time for the same copy.
+        // gives a slightly different time for the same copy, so a small difference is no change.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);

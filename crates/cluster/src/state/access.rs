@@ -105,7 +105,6 @@ impl State {
         let mut login = if account.kind == AccountKind::Login { account.secret.clone() } else { None };
         if is_direct && let Some(login) = &mut login {
             // The provider's clock may be ahead, so the latest login can be later than now.
-            // The provider's clock may be ahead.
             login.issued = login.issued.max(Some(self.now));
         }
         let ended = RemovedAccount { id: account.id.clone(), name: name.clone(), removed: self.now, login };

@@ -68,8 +68,7 @@ impl State {
             let other = self.find_neighbour(service, rule);
             let problem = match rule.distance {
                 // The scheduler's `load` also has tasks that it only expects, and that may never come. So
-                // `Near` reads the state instead. The scheduler's `load` also has tasks that it only expects,
-                // so the state decides.
+                // `Near` reads the state instead.
                 Distance::Near if !other.is_some_and(|other| self.has_wanted_task(other, node)) => "no task",
                 Distance::Far if other.is_some_and(|other| load.count_tasks(other.id) > 0) => "has a task",
                 Distance::Near | Distance::Far => continue,
@@ -78,9 +77,7 @@ impl State {
             return Err(Reason::Affinity(format!("{problem} of {name} (affinity {rule})")));
         }
         // The rest checks the `Far` rules of other services about this one. They must not keep a task from
-        // its data, or a global service from its node. In these cases, the other service moves instead. The
-        // rule of another service must not keep a task from its data, or a global service from its node. That
-        // other service moves instead.
+        // its data, or a global service from its node. In these cases, the other service moves instead.
         if candidate.template.container.writes_data() || matches!(candidate.slot, Slot::Node(_)) {
             return Ok(());
         }
@@ -106,15 +103,14 @@ impl State {
             match rule.distance {
                 // A service of another stack could follow the task from node to node for ever. So the task
                 // only moves away from such a service if the rule may be new, because the task has an older
-                // template. A service of another stack could follow the task for ever. So the task leaves it
-                // only if the rule is new.
+                // template.
                 Distance::Far => {
                     let is_new_rule = task.template_version != service.template_version;
                     is_there && (is_new_rule || other.name.stack == service.name.stack)
                 }
                 // The task follows the other service only if that has left the node for good, and does not
                 // need this service in turn. Two services that follow each other would swap their nodes for
-                // ever. Two services that follow each other would swap their nodes for ever.
+                // ever.
                 Distance::Near => {
                     !is_there
                         && self.has_moved_away(other, node)

@@ -54,8 +54,7 @@ impl AuditLog {
 
     pub(super) fn push(&mut self, at: Timestamp, entry: AuditEntry) {
         // The number follows that of the newest entry. The log always has that entry, because each reduction
-        // is followed by a new one, so no number is used twice. The newest entry always stays, so that no
-        // number is used twice.
+        // is followed by a new one, so no number is used twice.
         let sequence = self.records.last().map_or(0, |last| last.sequence) + 1;
         if self.bytes + measure(&entry) > MAX_AUDIT_BYTES {
             self.reduce();

@@ -197,8 +197,7 @@ impl State {
             holders.values().flat_map(imbl::OrdMap::values).filter(|holder| holder.role.is_revocable())
         {
             // Whoever has missed the rotation is locked out. Its certificate counts as unused, so that the
-            // next rotation does not wait for it. Whoever has missed the rotation is locked out, so the next
-            // one need not wait for it.
+            // next rotation does not wait for it.
             let used = if holder.has_new_authority { holder.used.clone() } else { None };
             self.insert_holder(Arc::new(CertificateHolder {
                 has_new_authority: false,

@@ -49,8 +49,7 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
         None
     } else {
         // A new service that has never started has no baseline. A service that wakes from zero tasks looks
-        // the same, because its earlier tasks are gone, so `has_slept` tells them apart. A service that wakes
-        // has no records of its earlier tasks.
+        // the same, because its earlier tasks are gone, so `has_slept` tells them apart.
         let has_never_started = service.change.baseline == Baseline::Absent
             && !service.scaling.has_slept
             && is_waiting(state, service);
@@ -62,7 +61,6 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
 /// the job returns as far as they do.
 pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
     // The job needs a baseline to which it can return without being run again.
-    // Without an earlier run, a rollback would have to run the job.
     let has_baseline = match job.change.baseline {
         Baseline::Completed(_) => true,
         Baseline::Running(_) => job.spec.has_runs(),

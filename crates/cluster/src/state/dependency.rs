@@ -190,7 +190,7 @@ fn find_unmet_condition(
         && matches!(service.change.baseline, Baseline::Completed(_))
         && is_one_shot(state, service);
     // Nobody waits for a job that has runs, because its next run may be months away, nor for a job that
-    // counts as completed. The next execution of a job with a schedule may be months away.
+    // counts as completed.
     if service.spec.has_runs() || service.skips_run() || has_completed_before {
         return None;
     }
@@ -249,8 +249,7 @@ fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     let complete = |task: &&&Arc<Task>| task.status.state == TaskState::Complete;
     let mut slots: BTreeSet<Slot> = tasks.iter().filter(complete).map(|task| task.slot).collect();
     // A service that has returned to an earlier version runs it again, and still has the completed tasks of
-    // the first time. So a slot with a task that is yet to run is not complete. A service that has returned
-    // to an earlier version runs it again, and still has the records of the first time.
+    // the first time. So a slot with a task that is yet to run is not complete.
     for task in tasks.iter().filter(|task| task.is_wanted() && may_complete(service)) {
         slots.remove(&task.slot);
     }

@@ -164,8 +164,7 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     }
     // A writable path of the project is a volume that may be tied to another node. A global service must get
     // no task on this node then. Replicas are rejected later, by the check of volumes, which gives a more
-    // detailed reason. A global service has no task where its directory cannot be. For replicas, the check of
-    // the volumes says more.
+    // detailed reason.
     if matches!(candidate.slot, Slot::Node(_))
         && let Some(volume) = state.find_directory_elsewhere(container, node.id)
     {
@@ -180,7 +179,7 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     }
     check_placement_rules(candidate, node)?;
     // The check for the cluster's socket is not among the placement rules, because a broken placement rule
-    // also stops running tasks. This is not a placement rule, because those also stop tasks that run.
+    // also stops running tasks.
     state.check_socket_node(candidate, node)
 }
 

@@ -44,8 +44,7 @@ impl State {
         let has_connected_task = |service: &&Arc<Service>| {
             let mut tasks = self.tasks_of(service.id).filter(|task| !task.is_final());
             // `connections` has the changes by `docker network connect` and `disconnect`. An entry with
-            // `None` is a network that the task has left. The inner `None` is for a network that the task has
-            // left.
+            // `None` is a network that the task has left.
             tasks.any(|task| matches!(task.connections.get(name), Some(Some(_))))
         };
         let connected_services = members.filter_map(|id| self.service(*id)).filter(has_connected_task);
@@ -88,10 +87,9 @@ impl State {
         let task = self.tasks_of(service.id).find(|task| task.is_wanted())?;
         let address = task.fixed_address(&self.template_of(task)?.container, &network.name)?;
         // An address outside of the node's subnet is stored in place of the service's virtual IP.
-        // Such an address is reserved as the address of the service, which has no virtual IP.
         let is_reserved = network.services.get(&service.id) == Some(&address);
         // Several containers can have the same address, but only one of them can run. The route leads to that
-        // one. Several containers can have the same address, of which one runs.
+        // one.
         let has_address = is_reserved
             && (is_active(task)
                 || self.other_services_with_address(service.id, network, address).next().is_none());

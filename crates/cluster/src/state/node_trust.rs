@@ -90,8 +90,7 @@ impl State {
             let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);
             let mut owners = owners.take_while(|(indexed_key, _)| **indexed_key == *key).peekable();
             // A key is foreign if it has owners, and this node is none of them. So nodes that have shared a
-            // key before feature level 7 keep it until they replace it. Nodes that have shared a key before
-            // level 7 keep it until they replace it.
+            // key before feature level 7 keep it until they replace it.
             owners.peek().is_some() && owners.all(|(_, owner)| *owner != node)
         };
         let mut description = reported.clone();

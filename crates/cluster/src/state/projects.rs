@@ -129,7 +129,7 @@ impl Domain for Projects {
                 record.bytes += measure(contents);
                 record.uploaded = Some(state.now);
                 // Clients may have abandoned earlier uploads, so each upload also cleans up those that have
-                // timed out. Clients may have abandoned their uploads.
+                // timed out.
                 let uploading = state.projects.iter().filter(|(_, record)| record.uploaded.is_some());
                 let uploading: Vec<Arc<str>> = uploading.map(|(stack, _)| stack.clone()).collect();
                 for stack in &uploading {

@@ -46,8 +46,7 @@ impl ProxyRecords {
     #[deny(unused_variables)]
     pub(super) fn list(&self) -> impl Iterator<Item = ProxyRecord> {
         // Snapshots contain only what this function returns. The pattern has no `..`, so a new field that is
-        // forgotten here does not compile. Without `..`, because snapshots contain only what this function
-        // returns.
+        // forgotten here does not compile.
         let ProxyRecords { settings, certificates, keys, addresses } = self;
         let settings = settings.iter().cloned().map(ProxyRecord::Settings);
         let certificates = certificates.values().cloned().map(ProxyRecord::Certificate);

@@ -15,8 +15,7 @@ use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
 pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
     let labels = [&spec.template.container.labels, &spec.labels];
     // Docker Compose creates each replica as a run of its own. These must get equal routers to share their
-    // requests, so the name of their Compose service is used. The containers of one service of Docker Compose
-    // need equal routers.
+    // requests, so the name of their Compose service is used.
     let name = match spec.template.container.labels.get("com.docker.compose.service") {
         Some(compose_service) if spec.run.is_some() => compose_service,
         _ => name,
@@ -27,8 +26,7 @@ pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) ->
 /// Returns the services whose labels may declare something, oldest first.
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
     // Runs have routes only from feature level 6 on. When the level rises, the cluster decides whether the
-    // labels of existing containers are meant for a Traefik that is still in use. When the level rises, the
-    // cluster decides whether the labels of existing containers are meant for Traefik.
+    // labels of existing containers are meant for a Traefik that is still in use.
     let serves_containers = state.level() >= Level::SIXTH;
     state.services().filter(move |service| {
         !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)

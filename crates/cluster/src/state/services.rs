@@ -29,7 +29,7 @@ pub(super) fn find_run_owner(state: &State, id: ServiceId) -> Option<&str> {
 /// Restores a service of a snapshot and its entries in the indexes.
 pub(super) fn restore(state: &mut State, service: Arc<Service>) {
     // A service that is being removed is not in the index of names, because a new service may already have
-    // its name. A new service may already have the name of one that is being removed.
+    // its name.
     if service.removing {
         state.removing_services.insert((service.name.clone(), service.id));
     } else {

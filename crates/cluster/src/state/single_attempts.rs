@@ -31,8 +31,7 @@ impl State {
     #[must_use]
     pub fn is_last_attempt(&self, task: &Task) -> bool {
         // A task with the desired state `Ready` is only prepared. Any other task may be started by its agent
-        // at any time, so only the agent's final report proves that it has not started. An agent starts a
-        // task without asking again, so only its final report proves that it has not.
+        // at any time, so only the agent's final report proves that it has not started.
         let may_have_started =
             task.node.is_some() && task.desired != DesiredState::Ready && !task.status.never_started;
         may_have_started && self.is_single_attempt(task) && !self.is_restart_requested(task)
@@ -48,9 +47,7 @@ impl State {
             // The other reasons are deliberate stops, such as a restart, an update or a copy of a volume. A
             // long-running service continues after these, but a job would do its work twice. Not even
             // `Restarted` proves that a user has asked for that, because a task also gets this reason if a
-            // drain was undone just before its stop. A server continues after a restart, an update or a copy
-            // of its volume. A job would do its work twice. The reason `Restarted` proves no request: it is
-            // also left over if a drain was undone just before the stop.
+            // drain was undone just before its stop.
             Some(_) => self.service(task.service).is_some_and(|service| !service.spec.mode.is_job()),
         }
     }

@@ -130,8 +130,7 @@ impl SnapshotItem {
             SnapshotItem::Access(_) => "users, tokens or other settings for access",
             SnapshotItem::Registry(_) => "registries with settings or a login",
             // Every cluster has a first controller, and an item does not tell whether it is the first. So
-            // controllers do not count. The first controller is no data of users, and an item does not tell
-            // whether it is the first.
+            // controllers do not count.
             SnapshotItem::Controller(_)
             | SnapshotItem::Counters { .. }
             | SnapshotItem::Cluster(_)

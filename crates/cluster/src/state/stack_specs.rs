@@ -50,8 +50,7 @@ impl State {
         }
         declare_external_objects(&mut spec);
         // Deployments from Git store this spec in the replicated state, so all controllers must compute the
-        // same spec. Those below feature level 7 do not add these secrets. Sources store this spec, so all
-        // controllers have to agree on it.
+        // same spec. Those below feature level 7 do not add these secrets.
         if self.level() >= Level::SEVENTH {
             declare_backup_secrets(&mut spec);
         }

@@ -33,7 +33,7 @@ impl State {
             return StopReason::NodeShutDown;
         }
         // Feature level 6 has added `Withdrawn`, `NodeTroubled` and `RunEnded`. Older controllers could not
-        // read them. Controllers of a lower level cannot read the reasons that depend on this.
+        // read them.
         let has_sixth_level = self.level() >= Level::SIXTH;
         if has_sixth_level && self.is_slot_reclaimed(service, task) {
             return StopReason::Withdrawn;

@@ -33,7 +33,6 @@ pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State
     let replacements = plan_replacements(recorded, to);
     let mut moved = State::default();
     // Sessions of the console are dropped, because a login that began in the future would last too long.
-    // A login that began in the future would last too long.
     for mut item in state.snapshot_items().filter(|item| !matches!(item, SnapshotItem::ConsoleSession(_))) {
         visit_records(&mut item, &mut |time| *time = replacements.get(time).copied().unwrap_or(*time));
         move_deadlines(&mut item, from, to);

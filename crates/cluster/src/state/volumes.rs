@@ -96,8 +96,7 @@ impl State {
     /// Returns whether a task of this template can have a volume of this name.
     fn may_use_volume(&self, template: &TaskTemplate, volume: &str) -> bool {
         // Controllers below feature level 4 assume that a placeholder never expands to an empty text, and all
-        // controllers must decide alike. Versions without this level assume that placeholders never expand to
-        // nothing. All replicas must decide alike.
+        // controllers must decide alike.
         let allow_empty = self.level() >= Level::FOURTH;
         template.container.volume_names().any(|name| expand::may_expand_to(name, volume, allow_empty))
     }

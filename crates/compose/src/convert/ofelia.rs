@@ -16,8 +16,7 @@ pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpe
         }
         for (name, job) in found.jobs {
             // ofelia's labels name a network by its full name. If the stack does not declare that network, it
-            // is declared as external. The labels have the full name of a network, which may belong to
-            // another stack.
+            // is declared as external.
             for network in job.template.container.networks.keys() {
                 let external = || cluster::NetworkSpec { external: true, ..cluster::NetworkSpec::default() };
                 stack.networks.entry(network.clone()).or_insert_with(external);

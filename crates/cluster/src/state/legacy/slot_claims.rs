@@ -1,5 +1,5 @@
-//! Decides whether a task may run beside the other tasks of its slot, by the rule of the feature levels below
-//! 4. `state/slot_claims.rs` has the present rule.
+//! Decides whether a task may run beside the other tasks of its slot, by the rule of feature levels 1 to 3.
+//! `state/slot_claims.rs` has the present rule.
 
 use crate::{
     ids::{ServiceId, TaskId},

@@ -74,8 +74,7 @@ pub(crate) fn list_versions_to_compare(
     let was_canary =
         |version: u64| previous.is_some_and(|rollout| rollout.canary_versions.contains(&version));
     // A return to the version before the last update must be fast, so it gets no canary. That also holds if
-    // the user applies the old file or commit instead of asking for a rollback. A return to the version
-    // before the last update must be fast, also if it is made with a file or a commit.
+    // the user applies the old file or commit instead of asking for a rollback.
     let is_return = previous.is_some_and(|rollout| {
         rollout.from == service.template_version
             && matches!(

@@ -307,8 +307,7 @@ fn record_execution(service: &mut Service, execution: &Execution) {
         return;
     }
     // Of consecutive skipped executions only the last is kept, so that they do not push the running one out
-    // of the list. Of consecutive skipped executions only the last is kept, so that they do not displace the
-    // running one.
+    // of the list.
     let is_skipped = |execution: &Execution| execution.state == ExecutionState::Skipped;
     executions.pop_if(|last| is_skipped(last) && is_skipped(execution));
     executions.push(execution.clone());
@@ -324,7 +323,6 @@ fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Executio
     }
     if executions.iter().filter(|recorded| recorded.has_ended()).count() > KEPT_PARAMETER_RUNS {
         // The newest execution always stays, because the number of the next one follows from it.
-        // The last one stays, because the next number follows from it.
         let ended = (0..executions.len() - 1).filter(|position| executions[*position].has_ended());
         if let Some(oldest) = ended.min_by_key(|position| executions[*position].since) {
             executions.remove(oldest);

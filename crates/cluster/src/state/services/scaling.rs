@@ -20,8 +20,7 @@ const KEPT_CHANGES: usize = 10;
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
     // `has_slept` records that the service has run, although its tasks are gone. It is needed as long as the
     // service may still wake. That includes an update that turns sleep off: it may be held up, so that the
-    // previous version has to start. An update that ends the sleep may be held up, so the previous version
-    // may still have to start.
+    // previous version has to start.
     let may_wake = next.can_sleep()
         || (count_replicas(next) > 0 && (service.spec.can_sleep() || service.has_open_update()));
     if service.scaling.has_slept && !may_wake {
@@ -46,7 +45,7 @@ impl Domain for Scaling {
         match event {
             Event::ServiceScaled { id, replicas, reason } => {
                 // The service has slept if any of its tasks has ever run. The task need not be running now,
-                // because it may be moving to another node. The task may be moving to another node just now.
+                // because it may be moving to another node.
                 let falls_asleep = *replicas == 0
                     && state.level() >= Level::SEVENTH
                     && state.tasks_of(*id).any(|task| task.status.running.is_some());

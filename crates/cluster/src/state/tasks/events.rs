@@ -214,8 +214,7 @@ impl Domain for Tasks {
                     .is_some_and(|container| container.phase == ContainerPhase::Exited);
                 queue.needs_scheduling |= report.state.is_final() || has_exited;
                 // Tasks may be waiting for a service that wakes from zero replicas. Some, such as commands in
-                // its container, are not among its dependents below. Tasks wait for a service that wakes,
-                // also if they only run a command in it.
+                // its container, are not among its dependents below.
                 let service = state.task(report.task).and_then(|task| state.service(task.service));
                 queue.needs_scheduling |= report.state == TaskState::Running
                     && service.is_some_and(|service| service.spec.can_sleep());
@@ -242,8 +241,7 @@ impl Domain for Tasks {
                 queue.add_namespace_users(state, *id);
             }
             // On a drained node, the slot's previous task may be waiting for this successor. The successor
-            // has now found no node, so the service has to decide again. On a drained node, the previous task
-            // may wait for this one, which has no node now.
+            // has now found no node, so the service has to decide again.
             Event::TaskPending { id } => queue.add_service_of(state, *id),
             // These events can change where tasks may be placed.
             Event::TaskDisconnected { .. } | Event::TaskMoving { moving: None, .. } => {
@@ -265,8 +263,7 @@ fn create_task(
     advance_next_id(state, id.0);
     let restarts = count_restarts(state, service, slot, template_version);
     // A job with parameters or with a schedule runs many times. The previous task of the slot may belong to
-    // an earlier run, and then this task is no restart. The previous task in the slot of a job with
-    // parameters or with a schedule may belong to another run.
+    // an earlier run, and then this task is no restart.
     let restarts = if restarts > 0 && begins_run(state, id, service, slot) { 0 } else { restarts };
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {

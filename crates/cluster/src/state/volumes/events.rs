@@ -248,8 +248,7 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     volume.spec = spec.clone();
     // A volume keeps its stack, except in three cases: it was known only from a node's report and has no
     // stack yet, it has backups, whose secrets are in the declaring stack, or it is a path of that stack's
-    // project. A volume that was known only from a node's report belongs to no stack yet. A volume with
-    // backups belongs to the stack that has their secrets.
+    // project.
     let was_only_reported = std::mem::take(&mut volume.found);
     if was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
         volume.stack.clone_from(stack);
