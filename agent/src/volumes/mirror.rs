@@ -1,10 +1,12 @@
-//! Copies a directory incrementally, while containers write to it. Each round sends only the changes since
-//! the previous round, so the writers are paused only for the last round. Both sides then compute a digest of
-//! their files.
+//! Copies a directory incrementally, while containers write to it.
+//!
+//! Each *round* sends only the changes since the previous round, so the containers have to be paused only for
+//! the last round. Both sides then compute a digest of their files, to verify the copy.
 //!
 //! * `scanner`: finds the changes of the original; `replica`: applies them to the copy
-//! * `blocks`: finds the changed parts of a file; `description`: everything else about a file, and the digest
-//! * `extras`: keeps what restic loses of a file
+//! * `blocks`: finds the changed parts of a file's content
+//! * `description`: reads a file's metadata, and computes the digest
+//! * `extras`: preserves the properties of files that a backup with restic loses
 
 mod blocks;
 mod description;
@@ -28,8 +30,8 @@ pub(crate) trait UpdateSink {
     /// Receives a change.
     fn send(&mut self, update: FileUpdate) -> io::Result<()>;
 
-    /// Lets the copy of a file share the data of `original`. Returns false if that is not possible. The copy
-    /// may be empty then.
+    /// Makes the copy at `path` a reflink of `original`, so that no blocks have to be sent. Returns false if
+    /// that is not possible. The attempt may have truncated the copy.
     fn clone_data(&mut self, _path: &Bytes, _original: &File) -> io::Result<bool> {
         Ok(false)
     }

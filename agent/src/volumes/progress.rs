@@ -32,12 +32,14 @@ impl Work {
     }
 }
 
-/// Progress of a job's current step.
+/// Progress of a job's current step. It has two sources: the counters of a thread (`watch_thread`), and
+/// explicit reports (`report_bytes`, `report_lock`).
 #[derive(Default)]
 pub(crate) struct Progress(Mutex<Current>);
 
 #[derive(Default)]
 struct Current {
+    /// Size in bytes of the data that the step processes; 0 if it is unknown.
     total: u64,
     /// Report that was not sent yet.
     report: Option<StepProgress>,
@@ -47,8 +49,10 @@ struct Current {
 /// Thread that works for the step.
 struct Thread {
     id: i32,
-    /// Counters of the thread at the first poll and at the latest poll. Most steps end before the first poll.
-    samples: Option<(Work, Work)>,
+    /// Counters at the first poll, from which the step's bytes are counted. Most steps end before that poll.
+    at_first_poll: Option<Work>,
+    /// Counters at the previous poll; zero before the first one.
+    at_previous_poll: Work,
 }
 
 /// Guard that stops counting the work of a thread as progress when it is dropped.
@@ -72,7 +76,8 @@ impl Progress {
 
     /// Lets the work of the calling thread count as progress.
     pub(crate) fn watch_thread(&self) -> WatchedThread<'_> {
-        self.0.lock().thread = Some(Thread { id: nix::unistd::gettid().as_raw(), samples: None });
+        let id = nix::unistd::gettid().as_raw();
+        self.0.lock().thread = Some(Thread { id, at_first_poll: None, at_previous_poll: Work::default() });
         WatchedThread(self)
     }
 
@@ -80,9 +85,11 @@ impl Progress {
     pub(crate) fn take_report(&self) -> Option<StepProgress> {
         let mut current = self.0.lock();
         let thread_bytes = current.thread.as_mut().and_then(Thread::poll);
-        let report = thread_bytes
-            .map(|bytes| StepProgress { bytes, ..StepProgress::default() })
-            .or(current.report.take())?;
+        let explicit_report = current.report.take();
+        let report = match thread_bytes {
+            Some(bytes) => StepProgress { bytes, ..StepProgress::default() },
+            None => explicit_report?,
+        };
         Some(StepProgress { total: current.total, ..report })
     }
 }
@@ -91,11 +98,13 @@ impl Thread {
     /// Returns the number of bytes that the thread has processed since the first poll, or `None` if its
     /// counters have not changed since the previous poll.
     fn poll(&mut self) -> Option<u64> {
-        // Without counters, the step must not be ended for a lack of progress.
+        // If the kernel has no counters, progress is always reported, so that the leader does not end the
+        // job.
         let Some(now) = Work::read(&format!("/proc/self/task/{}", self.id)) else { return Some(0) };
-        let (first, last) = self.samples.unwrap_or((now, Work::default()));
-        self.samples = Some((first, now));
-        (now != last).then(|| now.bytes.saturating_sub(first.bytes))
+        let first = *self.at_first_poll.get_or_insert(now);
+        let has_advanced = now != self.at_previous_poll;
+        self.at_previous_poll = now;
+        has_advanced.then(|| now.bytes.saturating_sub(first.bytes))
     }
 }
 

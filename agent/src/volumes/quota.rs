@@ -1,6 +1,8 @@
 //! Size limits of directories, which the file system enforces: project quotas on XFS and ext4, and quota
-//! groups on btrfs. A file counts only if it was created in such a directory, so the directory is prepared
-//! while it is empty. All functions block.
+//! groups on btrfs. All functions block.
+//!
+//! A file counts towards a limit only if it was created after its directory got a project or became a
+//! subvolume. So the directory is prepared while it is still empty.
 
 mod btrfs;
 mod project;
@@ -19,7 +21,7 @@ const BTRFS: u32 = 0x9123_683e;
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
 
-/// Keeps two tasks from creating the same directory, and two directories from getting the same project.
+/// Keeps two threads from creating the same directory, and two directories from getting the same project id.
 static CHANGES: Mutex<()> = Mutex::new(());
 
 /// Reason why a directory has no limit.
@@ -48,7 +50,9 @@ impl From<io::Error> for QuotaError {
 /// Way in which a file system limits directories.
 #[derive(Clone, Copy)]
 enum Method {
+    /// The directory has its own project id (XFS and ext4).
     Project,
+    /// The directory is a subvolume (btrfs).
     Subvolume,
 }
 
@@ -78,7 +82,8 @@ impl Method {
         fs::set_permissions(directory, Permissions::from_mode(0o755))
     }
 
-    /// Sets the limit of a directory. Returns false if the directory cannot have a limit.
+    /// Sets the limit of a directory. Returns false if the directory is missing, or was not prepared by
+    /// `create`.
     fn set_limit(self, parent: &File, directory: &Path, bytes: u64) -> io::Result<bool> {
         let Some(directory) = if_exists(File::open(directory))? else { return Ok(false) };
         match self {

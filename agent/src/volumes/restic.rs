@@ -1,6 +1,8 @@
-//! Makes, lists and restores backups with the program restic. Each backup contains the directory `_data`, and
-//! has the name of its volume as a tag. Further tags name its stack, and mark manual backups and backups with
-//! sparse files.
+//! Makes, lists and restores backups of volumes with the program restic, which calls a backup a "snapshot".
+//!
+//! Each backup contains the directory `_data` with the volume's files. It may also contain `EXTRAS_FILE`,
+//! with the properties of files that restic loses. The name of the volume is a tag of the backup. Further
+//! tags name its stack, and mark manual backups and backups with sparse files.
 
 mod confinement;
 mod process;
@@ -47,10 +49,12 @@ pub(crate) struct Download {
     pub(crate) needed_bytes: u64,
     /// True if the files had holes.
     pub(crate) is_sparse: bool,
-    /// True if restic leaves holes instead of writing zeros. It can since version 0.15.
+    /// True if the files had holes, and restic restores them instead of writing zeros. It can since version
+    /// 0.15.
     skips_zeros: bool,
 }
 
+/// Backup in the output of `restic snapshots`.
 #[derive(Deserialize)]
 struct Snapshot {
     id: String,
@@ -68,7 +72,10 @@ pub(crate) struct Restic {
 }
 
 impl Restic {
-    /// Opens a repository. `cache` is a directory for restic's copies of its indexes.
+    /// Opens a repository. If it is missing, the request decides whether it is created (`create`) or the call
+    /// fails (`must_exist`). With neither flag, the repository is not contacted.
+    ///
+    /// `cache` is a directory for restic's copies of its indexes.
     pub(crate) async fn open(
         request: &OpenRepository,
         cache: &Path,
@@ -86,7 +93,7 @@ impl Restic {
             // key of a repository in S3 that it cannot read.
             Err(error) if !error.is_missing() => return Err(error.into()),
             Err(_) if request.create => {
-                drop(restic.launcher.run(&["init"], None).await?);
+                restic.launcher.run(&["init"], None).await?;
             }
             Err(_) => {
                 let command = match request.recreate_command.as_str() {
@@ -103,8 +110,8 @@ impl Restic {
         Ok(restic)
     }
 
-    /// Runs a command that locks the repository, and waits up to `lock_timeout` for the locks of other
-    /// programs. restic can do so only since version 0.16.
+    /// Runs a command that locks the repository, and retries for up to `lock_timeout` while another program
+    /// has the lock. restic can wait by itself only since version 0.16.
     async fn run_with_lock(
         &self,
         args: &[&str],
@@ -119,6 +126,7 @@ impl Restic {
                 result => return result,
             }
             tokio::time::sleep(delays.next().unwrap_or(MAX_LOCK_DELAY)).await;
+            // Removes the other program's lock if it has become stale.
             self.launcher.run(&["unlock"], None).await?;
         }
     }
@@ -131,21 +139,11 @@ impl Restic {
         request: &UploadBackup,
         extras: &Extras,
     ) -> Result<String> {
-        #[derive(Deserialize)]
-        struct Summary {
-            snapshot_id: String,
-        }
-        let find_id = |output: &[u8]| {
-            let summary = output
-                .rsplit(|byte| *byte == b'\n')
-                .find_map(|line| serde_json::from_slice::<Summary>(line).ok());
-            summary.map(|summary| shorten_id(&summary.snapshot_id))
-        };
-
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
         let host = name_host(&request.cluster);
         let time = time.strftime("%F %T").to_string();
-        // The stack's name can come from a label with any characters, and restic splits tags at commas.
+        // The stack's name can come from a label with any characters, and restic splits tags at commas. So an
+        // unusual name is left out.
         let is_plain = request.stack.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         let stack = format!("{STACK_TAG}{}", if is_plain { &request.stack } else { "" });
         let sparse = extras.sparse_bytes.map(|bytes| format!("{SPARSE_TAG}{bytes}"));
@@ -164,10 +162,10 @@ impl Restic {
             args.push(EXTRAS_FILE);
         }
         match self.run_with_lock(&args, Some(directory), LOCK_WAIT).await {
-            Ok(output) => find_id(&output).context("restic has not printed the id of the backup"),
+            Ok(output) => find_backup_id(&output).context("restic has not printed the id of the backup"),
             Err(ResticError { code: Some(INCOMPLETE), output, message }) => {
                 // Delete the incomplete backup, or a restore would take it for the latest good backup.
-                let Some(id) = find_id(&output) else { bail!(message) };
+                let Some(id) = find_backup_id(&output) else { bail!(message) };
                 match self.run_with_lock(&["forget", &id], None, SHORT_LOCK_WAIT).await {
                     Ok(_) => bail!(message),
                     Err(_) => bail!("{message}; the repository has the incomplete backup {id}"),
@@ -177,16 +175,17 @@ impl Restic {
         }
     }
 
-    /// Deletes backups. Returns a warning if their space is not free yet, or an empty text.
+    /// Deletes backups, and frees their space. Returns a warning if only freeing the space has failed, and
+    /// otherwise an empty string.
     pub(crate) async fn remove(&self, ids: &[String]) -> Result<String> {
         let args: Vec<&str> =
             ["forget", "--quiet", "--"].into_iter().chain(ids.iter().map(String::as_str)).collect();
         self.run_with_lock(&args, None, SHORT_LOCK_WAIT).await?;
         let pruned = self.run_with_lock(&["prune", "--quiet"], None, SHORT_LOCK_WAIT).await;
-        Ok(pruned
-            .err()
-            .map(|error| format!("their space is not free yet: {}", error.message))
-            .unwrap_or_default())
+        match pruned {
+            Ok(_) => Ok(String::new()),
+            Err(error) => Ok(format!("their space is not free yet: {}", error.message)),
+        }
     }
 
     /// Checks the structure of the repository, and a random part of its data.
@@ -244,20 +243,22 @@ impl Restic {
 
     /// Restores a backup to an empty directory.
     pub(crate) async fn download(&self, id: &str, plan: &Download, directory: &Path) -> Result<()> {
-        // The lock of a node that has died must not prevent a restore, and the repository may be read-only.
+        // `--no-lock`, because the lock of a node that has died must not prevent a restore, and the
+        // repository may be read-only.
         let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target", "."];
         if plan.skips_zeros {
             args.push("--sparse");
         }
         args.extend(["--", id]);
         self.launcher.run(&args, Some(directory)).await?;
-        // For a volume with a size limit, `_data` existed before the restore, so its presence proves nothing.
-        // Any other file shows that the backup has a different layout.
-        let is_alone = std::fs::read_dir(directory).is_ok_and(|entries| {
+        // Check that the backup has the expected layout. For a volume with a size limit, `_data` existed
+        // before the restore, so its presence proves nothing. But a foreign backup would have left other
+        // files beside it.
+        let has_one_entry = std::fs::read_dir(directory).is_ok_and(|entries| {
             entries.flatten().filter(|entry| entry.file_name() != EXTRAS_FILE).count() == 1
         });
         match directory.join("_data").symlink_metadata() {
-            Ok(metadata) if metadata.is_dir() && is_alone => Ok(()),
+            Ok(metadata) if metadata.is_dir() && has_one_entry => Ok(()),
             _ => bail!("backup {id} was not made by Wharf: it must only have the directory _data"),
         }
     }
@@ -273,6 +274,17 @@ impl Restic {
 /// Returns the host name of a cluster's backups. It stays the same when a volume moves.
 fn name_host(cluster: &str) -> String {
     format!("{HOST_PREFIX}{cluster}")
+}
+
+/// Returns the short id of the new backup from the output of `restic backup --json`.
+fn find_backup_id(output: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Summary {
+        snapshot_id: String,
+    }
+    let mut lines_from_end = output.rsplit(|byte| *byte == b'\n');
+    let summary = lines_from_end.find_map(|line| serde_json::from_slice::<Summary>(line).ok())?;
+    Some(shorten_id(&summary.snapshot_id))
 }
 
 fn shorten_id(id: &str) -> String {

@@ -1,5 +1,5 @@
-//! Snapshots of a volume: directories beside its data, which have the same structure as the volume's own
-//! directory.
+//! Snapshots of a volume on its node. The volume's files are in `VOLUME/_data`, and those of a snapshot in
+//! `VOLUME/snapshots/NAME/_data`.
 
 use std::fs::{self, File};
 use std::io;
@@ -56,7 +56,8 @@ impl Snapshots {
         )))
     }
 
-    /// Makes a directory with complete data a snapshot, and returns its new path.
+    /// Turns the directory `copy`, which has a complete copy of the volume, into a snapshot by renaming it.
+    /// Returns its new path. Fails if the name is taken.
     pub(crate) fn add(&self, name: &str, copy: &Path) -> io::Result<PathBuf> {
         let path = self.build_path(name)?;
         // The directory's modification time records when the snapshot was taken.
@@ -78,7 +79,8 @@ impl Snapshots {
         Ok(path)
     }
 
-    /// Fails if the volume has snapshots, because a move would delete them with the old copy.
+    /// Fails if the volume has snapshots. A move to another node does not take them along, and deletes the
+    /// volume's directory on this node.
     pub(crate) fn check_movable(&self) -> io::Result<()> {
         let Some(first) = self.list()?.into_iter().next() else { return Ok(()) };
         Err(io::Error::other(format!(

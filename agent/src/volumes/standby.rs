@@ -11,6 +11,7 @@
 //! | round | the transfer of one btrfs snapshot from the writer to the standby |
 //! | order | the leader's instruction for a unit: its epoch, writer, standby and phase |
 //! | lease | the time until which the writer's tasks may run, so that there are never two writers |
+//! | handover | a planned swap of writer and standby, which loses no data |
 //!
 //! This file is the interface for the worker. It keeps tasks and volume jobs (such as backups) away from a
 //! volume while its data is copied into a store or out of it, and delays that copy while a job runs.
@@ -49,15 +50,16 @@ pub(crate) use placement::{Replacement, find_unit, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;
 
-/// Directory of the units in that of the volumes. This name is stored on the disks of nodes.
+/// Subdirectory of the volumes directory that contains the units. This name is stored on the disks of nodes.
 pub(crate) const UNITS_DIR: &str = ".standby";
 /// Interval at which work that waits for tasks or for the leader checks again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest time for which a job waits for the data of its volume.
+/// Longest time for which a job waits while the data of its volume is moved into a store or out of it.
 const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Units that this node has data of.
 pub(crate) struct Standbys {
+    /// Directory of the node's volumes.
     volumes: PathBuf,
     /// Directory of the leases, which a reboot empties.
     leases: PathBuf,
@@ -66,18 +68,20 @@ pub(crate) struct Standbys {
     /// Serializes the removal of a volume with changes that rely on its marker, the file that names its unit
     /// (`placement`).
     markers: Mutex<()>,
+    /// Connection of the agent's session with the leader; `None` before the first session.
     leader: Mutex<Option<Channel>>,
     /// Triggers an immediate exchange of reports and orders with the leader.
-    news: Notify,
+    sync_requested: Notify,
 }
 
 /// Returns the tasks that may have mounted a volume.
 pub(crate) type ListUsers = Box<dyn Fn(&str) -> Vec<TaskId> + Send + Sync>;
 
-/// Parts of the agent that the background tasks need.
+/// Parts of the agent that the background loops need.
 struct Services {
     standbys: Arc<Standbys>,
     node: NodeId,
+    /// Direct connections to other nodes.
     neighbours: Arc<NodeNeighbours>,
     list_users: ListUsers,
 }
@@ -89,7 +93,8 @@ struct Access {
     closed: Claims,
     /// Volumes that a job is using. Their data must not be moved.
     jobs: Claims,
-    /// Volumes for which tasks wait, although they are in no unit yet.
+    /// Volumes that should be in a unit but are not, and for which tasks wait. `leader::sync` asks the leader
+    /// about them.
     awaited: BTreeSet<String>,
     /// Volumes that tasks need not wait for, because the leader plans no unit for them.
     plain: BTreeSet<String>,
@@ -100,6 +105,7 @@ struct Access {
 pub(crate) struct Claim(Arc<()>);
 
 impl Claim {
+    /// Returns whether a clone of this claim exists.
     fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -127,7 +133,9 @@ impl Standbys {
         for entry in std::fs::read_dir(volumes.join(UNITS_DIR)).into_iter().flatten().flatten() {
             let id = entry.file_name().to_string_lossy().into_owned();
             match Unit::load(&id, volumes, &leases) {
-                Ok(Some(unit)) => drop(units.insert(id, Arc::new(unit))),
+                Ok(Some(unit)) => {
+                    units.insert(id, Arc::new(unit));
+                }
                 Ok(None) => {}
                 Err(error) => {
                     tracing::error!(unit = id, %error, "cannot read the record of volumes with a standby");
@@ -141,7 +149,7 @@ impl Standbys {
             access: Mutex::default(),
             markers: Mutex::default(),
             leader: Mutex::default(),
-            news: Notify::new(),
+            sync_requested: Notify::new(),
         })
     }
 
@@ -153,6 +161,8 @@ impl Standbys {
         list_users: ListUsers,
     ) {
         let standbys = self.clone();
+        // Writers connect to this node as their standby. `answer_writer` checks that the caller is the unit's
+        // writer.
         neighbours.accept_links(Box::new(move |caller, unit, link| {
             if let (Ok(caller), Some(unit)) = (caller.parse(), standbys.find(unit)) {
                 tokio::spawn(receiver::answer_writer(unit, caller, link));
@@ -181,8 +191,9 @@ impl Standbys {
     /// Checks that a container may start with these volumes, and returns the lease files that its shim has to
     /// enforce. An error says why the container has to wait.
     ///
-    /// `expected` are the volumes that should be in a unit. The task must be registered as a user of the
-    /// volumes before this call, or their data could be moved right after it.
+    /// `names` are all volumes of the container, and `expected` are the volumes that should be in a unit.
+    /// `ListUsers` must already return the task for these volumes, or their data could be moved right after
+    /// this call.
     pub(crate) fn admit<'a>(
         &self,
         names: impl Iterator<Item = &'a str>,
@@ -206,12 +217,17 @@ impl Standbys {
         Ok(leases.into_iter().collect())
     }
 
-    /// Checks whether a task may use a volume that should be in a unit, but is not. It may if the copy into
-    /// the store has failed, or if the leader plans no unit for the volume. Otherwise, the leader is asked,
-    /// and the task waits.
+    /// Checks whether a task may use a volume that should be in a unit, but is not. It may in two cases:
+    ///
+    /// * The copy into the store has failed (`left_out`), so the volume has no standby for now.
+    /// * The leader plans no unit for the volume.
+    ///
+    /// Otherwise, this function triggers a request to the leader, and returns the reason why the task has to
+    /// wait.
     fn check_plain(&self, name: &str) -> Result<()> {
         let units = self.list_units();
-        if units.iter().any(|unit| unit.status.lock().left_out.contains(name)) {
+        let has_copy_failed = units.iter().any(|unit| unit.status.lock().left_out.contains(name));
+        if has_copy_failed {
             return Ok(());
         }
         let mut access = self.access.lock();
@@ -220,7 +236,7 @@ impl Standbys {
         }
         access.awaited.insert(name.to_owned());
         drop(access);
-        self.news.notify_one();
+        self.sync_requested.notify_one();
         let containing_units =
             units.iter().filter(|unit| unit.read().volumes.iter().any(|member| member == name));
         match containing_units.map(|unit| unit.status.lock().error.clone()).find(|error| !error.is_empty()) {
@@ -245,6 +261,7 @@ impl Standbys {
         }
     }
 
+    /// Reserves a volume for a job. Returns `None` while its data is being moved.
     fn claim_for_job(&self, name: &str) -> Option<Claim> {
         let mut access = self.access.lock();
         let claim = Claim::default();
@@ -261,21 +278,25 @@ impl Standbys {
         remove()
     }
 
-    /// Lets no further task or job use these volumes. Returns `None` while a job uses one.
+    /// Keeps new tasks and jobs from using these volumes, until the result is dropped. Returns `None` while a
+    /// job uses one of them.
     fn close(&self, names: &[String]) -> Option<Claim> {
         let mut access = self.access.lock();
         let claim = Claim::default();
         if names.iter().any(|name| access.jobs.contains(name)) {
             return None;
         }
-        names.iter().for_each(|name| access.closed.add(name, &claim));
+        for name in names {
+            access.closed.add(name, &claim);
+        }
         Some(claim)
     }
 
-    /// Copies new data for a volume that is in a unit beside its present data. Returns `None` for other
-    /// volumes. Blocks.
+    /// Prepares the restore of a volume that is in a unit: copies `source` into the store, beside the
+    /// volume's present data. Returns `None` for plain volumes. Blocks.
     pub(crate) fn prepare_replacement(&self, name: &str, source: &Path) -> io::Result<Option<Replacement>> {
         let Some(id) = find_unit(&self.volumes, name) else { return Ok(None) };
+        // A restore writes to the volume, so it needs the same permission as a task.
         let unit = self.find(&id).filter(|unit| unit.admit(name).is_ok());
         let unit = unit.ok_or_else(|| io::Error::other("this node may not write to it at present"))?;
         Replacement::prepare(&unit.store, &self.volumes, name, source).map(Some)
@@ -285,6 +306,7 @@ impl Standbys {
     pub(crate) fn apply_limit(&self, name: &str) -> Option<Result<(), QuotaError>> {
         let unit = self.find(&find_unit(&self.volumes, name)?)?;
         let record = unit.read();
+        // The volumes of a unit share one quota with the sum of their sizes, so each of them needs a size.
         if record.volumes.iter().any(|member| !record.size_limits.contains_key(member)) {
             return Some(Err(QuotaError::Unsupported(
                 "it fails over together with a volume without a size; remove x-wharf-standby from that volume",
@@ -293,7 +315,7 @@ impl Standbys {
         Some(unit.store.set_limit(unit.find_limit()).map_err(QuotaError::Io))
     }
 
-    /// Returns the ages of this node's copies in milliseconds, by volume.
+    /// Returns the ages of the copies that this node has as a standby, in milliseconds, by volume.
     pub(crate) fn list_ages(&self) -> BTreeMap<String, u64> {
         let mut ages = BTreeMap::new();
         for unit in self.list_units() {
@@ -305,10 +327,12 @@ impl Standbys {
         ages
     }
 
-    /// Waits until this node has handed over each unit whose standby could take over.
+    /// Waits until this node is no longer the writer of any unit whose standby could take over. The agent
+    /// calls this while its machine shuts down.
     pub(crate) async fn wait_for_handovers(&self) {
         let is_pending = |unit: &Arc<Unit>| {
             let record = unit.read();
+            // A writer needs a lease from the moment at which its standby may have a copy.
             record.is_active_writer() && record.member.needs_lease()
         };
         while self.list_units().iter().any(is_pending) {
@@ -317,11 +341,11 @@ impl Standbys {
     }
 }
 
-/// Runs work that blocks. It goes on if the future is dropped, so callers that hold the lock of a disk must
-/// not be cancelled.
+/// Runs blocking work on another thread. The work continues if the future is dropped. So a caller that holds
+/// `Unit::disk` must not be cancelled, or it would release that lock during the work.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
     let (sender, result) = tokio::sync::oneshot::channel();
-    // With a box, the compiler needs the code of a blocking task only once.
+    // The box erases the closure's type, so that `spawn_blocking` is compiled only once for all callers.
     let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
     drop(tokio::task::spawn_blocking(work));
     Ok(result.await.context("the agent is stopping")??)

@@ -1,4 +1,5 @@
-//! Reads a file in blocks, and finds the blocks that have changed.
+//! Reads a file in blocks, and finds the blocks that have changed since the previous round of an incremental
+//! copy. Holes of sparse files are skipped.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 const MIN_BLOCK_SIZE: u64 = 16 << 10;
 /// Largest size of a block, which has to fit into a message.
 const MAX_BLOCK_SIZE: u64 = 1 << 20;
-/// Number of blocks above which they become larger, to limit the memory for their hashes.
+/// Number of blocks in a directory tree above which larger blocks are used, to limit the memory for their
+/// hashes.
 const MAX_BLOCKS: u64 = 1 << 21;
 /// Number of blocks for which another thread is worth starting.
 const BLOCKS_PER_THREAD: usize = 256;
@@ -41,14 +43,18 @@ pub(super) struct BlockReader<'a> {
 }
 
 impl BlockReader<'_> {
-    /// Returns the offsets of the blocks that contain data, in ascending order.
+    /// Returns the offsets of the blocks that are not entirely a hole, in ascending order.
+    ///
+    /// With blocks of 16 bytes, data in the range `20..40` gives `[16, 32]`.
     pub(super) fn list_blocks(&self) -> io::Result<Vec<u64>> {
         let mut offsets = Vec::new();
         let mut position = 0;
         while position < self.size {
-            let range = seek(self.file, SeekFrom::Data(position))
+            let data_range = seek(self.file, SeekFrom::Data(position))
                 .and_then(|start| Ok((start, seek(self.file, SeekFrom::Hole(start))?)));
-            let (start, end) = match range {
+            let (start, end) = match data_range {
+                // The file may change between the two seeks. At least one byte is taken, so the loop always
+                // advances.
                 Ok((start, end)) if start < self.size => (start, end.clamp(start + 1, self.size)),
                 // The rest is a hole.
                 Ok(_) | Err(Errno::NXIO) => break,
@@ -95,13 +101,14 @@ impl BlockReader<'_> {
         }
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let mut parts = offsets.chunks(offsets.len().div_ceil(threads).max(BLOCKS_PER_THREAD));
-        // The calling thread takes a part, too, because progress is measured by this thread's I/O counters.
-        let first = parts.next().unwrap_or_default();
+        // The calling thread takes a part, too, because `volumes::progress` watches this thread's I/O
+        // counters to tell whether the copy advances.
+        let own_part = parts.next().unwrap_or_default();
         thread::scope(|scope| {
-            let start =
+            let spawn =
                 |part| thread::Builder::new().spawn_scoped(scope, move || self.compare(part, known_hashes));
-            let others = parts.map(start).collect::<io::Result<Vec<_>>>()?;
-            let mut changed = self.compare(first, known_hashes)?;
+            let others = parts.map(spawn).collect::<io::Result<Vec<_>>>()?;
+            let mut changed = self.compare(own_part, known_hashes)?;
             for thread in others {
                 changed.extend(thread.join().map_err(|_| io::Error::other("a thread panicked"))??);
             }
@@ -109,6 +116,7 @@ impl BlockReader<'_> {
         })
     }
 
+    /// Returns the offsets of the blocks that are new or have changed. A new block is not read.
     fn compare(&self, offsets: &[u64], known_hashes: &BlockHashes) -> io::Result<Vec<u64>> {
         let mut changed = Vec::new();
         for &offset in offsets {

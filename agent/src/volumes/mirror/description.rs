@@ -1,5 +1,5 @@
-//! Describes the files of a tree, and computes the digest of a tree. The original and its copy use the same
-//! functions.
+//! Reads the metadata of all files in a directory tree, and computes a digest of the tree. Both sides of an
+//! incremental copy use these functions, and compare their digests to verify the copy.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,12 +14,13 @@ use wharf_proto::v1::{BinaryAttribute, FileAttributes, FileType};
 
 use super::blocks::BlockHashes;
 
-/// Properties of a file, except for its data.
+/// Path and metadata of a file.
 pub(super) struct Description {
+    /// Path relative to the root of the tree.
     pub(super) path: Bytes,
     pub(super) file_type: FileType,
     pub(super) attributes: FileAttributes,
-    /// Size of a regular file at its first path; `None` for everything else.
+    /// Size of a regular file. `None` for other types, and for the second and later hard links to a file.
     pub(super) size: Option<u64>,
 }
 
@@ -41,6 +42,8 @@ pub(super) fn describe_tree(
     visited.map_err(io::Error::other)
 }
 
+/// Describes one file. A further hard link to a file in `links` is only described by the first path
+/// (`same_as`), because it shares that path's attributes and content.
 fn describe(
     file: &FileHandle,
     path: Bytes,
@@ -69,7 +72,10 @@ fn describe(
     for (name, value) in file.read_stored_attributes()? {
         let value = value.into();
         match name.into_string() {
-            Ok(name) => drop(attributes.extended.insert(name, value)),
+            Ok(name) => {
+                attributes.extended.insert(name, value);
+            }
+            // Strings in Protocol Buffers must be UTF-8, so other names need a separate field.
             Err(name) => {
                 attributes.binary_extended.push(BinaryAttribute { name: name.into_vec().into(), value });
             }
@@ -90,7 +96,7 @@ pub(super) struct TreeDigest {
 
 impl TreeDigest {
     pub(super) fn add(&mut self, file: &Description, blocks: &BlockHashes) {
-        // File systems differ in the precision of times.
+        // File systems differ in the precision of times, so only whole seconds are compared.
         let attributes = FileAttributes { nanoseconds: 0, ..file.attributes.clone() };
         let mut data = Vec::with_capacity(blocks.len() * (size_of::<u64>() + blake3::OUT_LEN));
         for (offset, hash) in blocks {

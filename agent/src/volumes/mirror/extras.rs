@@ -1,5 +1,7 @@
 //! Preserves the properties of files that a backup with restic loses. All functions block.
 //!
+//! A volume's directory on a node has the volume's files in the subdirectory `_data`. What restic loses:
+//!
 //! * Hard links between special files, link targets and attribute names that are not UTF-8, and extended
 //!   attributes of symbolic links: [`Extras::collect`] writes *corrections* (`FileUpdate`s) to
 //!   [`EXTRAS_FILE`] beside `_data`. The file becomes part of the backup, and [`restore`] applies it.
@@ -17,6 +19,7 @@ use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
 use wharf_files::if_exists;
+use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileUpdate, FileUpdates};
 
@@ -26,17 +29,18 @@ use super::{Replica, UpdateSink};
 
 /// Name of the file with the corrections. It is stored in backups, so it stays the same in all versions.
 pub(crate) const EXTRAS_FILE: &str = "_extras";
-/// Largest size of this file, which is read into memory.
+/// Largest size of [`EXTRAS_FILE`], which is read into memory.
 const MAX_EXTRAS_SIZE: u64 = 64 << 20;
-/// Size of the parts of a file that become holes.
+/// Granularity with which holes are measured and restored.
 const HOLE_SIZE: u64 = 64 << 10;
-/// Smallest size of all holes that is worth reading a restored volume once more.
+/// Total size of holes from which a backup is marked as sparse. Less is not worth reading the restored volume
+/// once more.
 const MIN_HOLES: u64 = 1 << 20;
 
 /// Additions to the backup of a directory.
 #[derive(Default)]
 pub(crate) struct Extras {
-    /// Size of the data without the holes; `None` if the files have hardly any.
+    /// Size of all files without their holes; `None` if the holes total less than `MIN_HOLES`.
     pub(crate) sparse_bytes: Option<u64>,
     /// Path of [`EXTRAS_FILE`], if the backup needs it. The file is deleted with this value.
     pub(crate) file: Option<PathBuf>,
@@ -47,8 +51,8 @@ impl Extras {
     /// cancelled.
     pub(crate) fn collect(directory: &Path, cancelled: &CancellationToken) -> io::Result<Self> {
         match Self::try_to_collect(directory, cancelled) {
-            // A backup without them is better than none, and restic reports the files that it cannot read
-            // itself.
+            // A backup without corrections is better than no backup. If a file is unreadable, restic reports
+            // that itself.
             Err(error) if !cancelled.is_cancelled() => {
                 tracing::warn!(directory = %directory.display(), %error, "a backup omits its holes and unusual links");
                 Ok(Extras::default())
@@ -67,13 +71,7 @@ impl Extras {
             }
             let size = file.size.unwrap_or_default();
             total = total.saturating_add(size);
-            // A file system with compression also needs fewer blocks for files without holes.
-            if handle.metadata().blocks().saturating_mul(512) < size {
-                let reader =
-                    BlockReader { file: &File::open(handle.path())?, size, block_size: HOLE_SIZE, cancelled };
-                holes =
-                    holes.saturating_add(size.saturating_sub(reader.list_blocks()?.len() as u64 * HOLE_SIZE));
-            }
+            holes = holes.saturating_add(measure_holes(handle, size, cancelled)?);
             updates.extend(list_corrections(file));
             Ok(())
         })?;
@@ -81,19 +79,7 @@ impl Extras {
         let extras =
             Extras { sparse_bytes, file: (!updates.is_empty()).then(|| directory.join(EXTRAS_FILE)) };
         if let Some(path) = &extras.file {
-            let mut content = FileUpdates { updates }.encode_to_vec();
-            if content.len() as u64 > MAX_EXTRAS_SIZE {
-                // A backup that lacks them is better than none.
-                tracing::warn!(directory = %directory.display(), "a backup omits its unusual links, because there are too many");
-                content.clear();
-            }
-            File::options()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(path)?
-                .write_all(&content)?;
+            write_corrections(directory, path, updates)?;
         }
         Ok(extras)
     }
@@ -108,10 +94,36 @@ impl Drop for Extras {
     }
 }
 
-/// Returns the updates that correct what restic makes of a file.
+/// Returns the total size of the holes in a file of `size` bytes, in whole blocks.
+fn measure_holes(handle: &FileHandle, size: u64, cancelled: &CancellationToken) -> io::Result<u64> {
+    // `st_blocks` counts units of 512 bytes.
+    let allocated_bytes = handle.metadata().blocks().saturating_mul(512);
+    if allocated_bytes >= size {
+        return Ok(0);
+    }
+    // A compressed file also occupies less than its size, so the file system is asked for the actual holes.
+    let file = File::open(handle.path())?;
+    let reader = BlockReader { file: &file, size, block_size: HOLE_SIZE, cancelled };
+    Ok(size.saturating_sub(reader.list_blocks()?.len() as u64 * HOLE_SIZE))
+}
+
+/// Writes the corrections for the volume in `directory` to `path`. The file stays empty if they are too
+/// large.
+fn write_corrections(directory: &Path, path: &Path, updates: Vec<FileUpdate>) -> io::Result<()> {
+    let mut content = FileUpdates { updates }.encode_to_vec();
+    if content.len() as u64 > MAX_EXTRAS_SIZE {
+        // `restore` would refuse the file, and a backup without corrections is better than no backup.
+        tracing::warn!(directory = %directory.display(), "a backup omits its unusual links, because there are too many");
+        content.clear();
+    }
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(&content)
+}
+
+/// Returns the updates that a file needs after restic has restored it. Most files need none.
 fn list_corrections(Description { path, file_type, attributes, .. }: Description) -> Vec<FileUpdate> {
     let is_special_hard_link = !file_type.same_as.is_empty() && file_type.mode != libc::S_IFREG;
     let has_binary_target = str::from_utf8(&file_type.target).is_err();
+    // A link with a binary target is created again below, which discards its attributes.
     let needs_attributes = has_binary_target
         || !attributes.binary_extended.is_empty()
         || (file_type.mode == libc::S_IFLNK && !attributes.extended.is_empty());
@@ -166,6 +178,8 @@ fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
 fn is_applicable(replica: &Replica, FileUpdate { path, update }: &FileUpdate) -> bool {
     let find_type = |path: &[u8]| replica.find_file(path).map(|found| found.mode() & libc::S_IFMT);
     match update {
+        // `Create` replaces the restored file, so it must not hit a file with content or a file of another
+        // type.
         Some(Update::Create(wanted)) => {
             !matches!(wanted.mode, libc::S_IFREG | libc::S_IFDIR)
                 && find_type(path) == Some(wanted.mode)

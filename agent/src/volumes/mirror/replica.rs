@@ -30,7 +30,8 @@ use super::UpdateSink;
 use super::blocks::{BlockHashes, hash_block};
 use super::description::{TreeDigest, describe_tree};
 
-/// Copy of a directory. Nobody else changes it.
+/// Copy of a directory. It is unrelated to the replicas of a service. Only this value may change the copy's
+/// files.
 pub(crate) struct Replica {
     path: PathBuf,
     root: File,
@@ -38,19 +39,21 @@ pub(crate) struct Replica {
     blocks: HashMap<Bytes, BlockHashes>,
     /// Times of directories. They are set at the end, because each new file changes them.
     directory_times: HashMap<Bytes, Timespec>,
-    /// File of the last update.
+    /// Path and descriptor of the file that was written last, so that its next block need not open it again.
     open_file: Option<(Bytes, File)>,
 }
 
-/// Path of a file in the copy. Only its last part can be a symbolic link.
+/// Path of a file in the copy, in the form `/proc/self/fd/PARENT/NAME`. Only its last part can be a symbolic
+/// link.
 struct Location {
     path: PathBuf,
-    /// `path` leads through this descriptor.
+    /// Keeps the descriptor open that `path` names.
     _parent: OwnedFd,
 }
 
 impl Replica {
-    /// Starts a copy in an empty directory, which is created if it is missing.
+    /// Opens the directory for the copy, and creates it if it is missing. For updates of a `Scanner`, it has
+    /// to be empty.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let root = File::open(&path)?;
@@ -76,7 +79,8 @@ impl Replica {
         ))
     }
 
-    /// Completes a copy whose original has no digest.
+    /// Sets the modification times of directories, which were put off until all files exist. Callers that
+    /// have no digest to verify complete the copy with this function instead of `finish`.
     pub(crate) fn set_directory_times(&self) -> io::Result<()> {
         self.directory_times.iter().try_for_each(|(path, time)| set_time(&self.locate(path)?.path, *time))
     }
@@ -89,6 +93,7 @@ impl Replica {
     /// Remembers the current modification time of a file's directory, so that
     /// [`Replica::set_directory_times`] restores it.
     pub(super) fn keep_parent_time(&mut self, path: &Bytes) {
+        // `a/b/c` gives `a/b`, and `a` gives the empty path, which is the root of the copy.
         let parent = path.slice(..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
         if let Some(found) = self.find_file(&parent) {
             let time = Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() };
@@ -96,6 +101,8 @@ impl Replica {
         }
     }
 
+    /// Resolves a path relative to the copy; the empty path is the root. Fails if the file's directory lies
+    /// outside of the copy, or is reached through a symbolic link.
     fn locate(&self, path: &[u8]) -> io::Result<Location> {
         let path = Path::new(OsStr::from_bytes(path));
         let (parent, name) = match path.parent().zip(path.file_name()) {
@@ -105,16 +112,20 @@ impl Replica {
         };
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let parent = openat2(&self.root, Path::new(".").join(parent), flags, Mode::empty(), resolve)?;
-        let path = Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
-        Ok(Location { path, _parent: parent })
+        let parent_fd = openat2(&self.root, Path::new(".").join(parent), flags, Mode::empty(), resolve)?;
+        let path_through_fd = Path::new(&format!("/proc/self/fd/{}", parent_fd.as_raw_fd())).join(name);
+        Ok(Location { path: path_through_fd, _parent: parent_fd })
     }
 
     fn apply(&mut self, path: &Bytes, update: Update) -> io::Result<()> {
         match update {
             Update::Remove(_) => self.remove(path),
-            Update::Create(file_type) => self.remove(path).and_then(|()| self.create_file(path, &file_type)),
+            Update::Create(file_type) => {
+                self.remove(path)?;
+                self.create_file(path, &file_type)
+            }
             Update::Size(size) => {
+                // Forgets the hashes of the blocks beyond the new end.
                 self.blocks.entry(path.clone()).or_default().split_off(&size);
                 self.open(path)?.set_len(size)
             }
@@ -123,6 +134,7 @@ impl Replica {
         }
     }
 
+    /// Removes a file or a whole directory, if it exists. The root of the copy cannot be removed.
     fn remove(&mut self, path: &Bytes) -> io::Result<()> {
         if path.is_empty() {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -159,8 +171,8 @@ impl Replica {
         }
     }
 
-    /// Opens a regular file. Writing to a device or through a link would change something outside of the
-    /// copy.
+    /// Opens a regular file, and refuses other types: writing to a device or through a symbolic link would
+    /// change something outside of the copy.
     fn open(&mut self, path: &Bytes) -> io::Result<&File> {
         let opened = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
             Some(opened) => opened,
@@ -175,6 +187,8 @@ impl Replica {
         Ok(&self.open_file.insert(opened).1)
     }
 
+    /// Writes a block, and records the hash of what was stored. A block without data stands for a hole of
+    /// `block.hole` bytes.
     fn write_block(&mut self, path: &Bytes, block: &FileBlock) -> io::Result<()> {
         let file = self.open(path)?;
         if block.data.is_empty() {
@@ -199,7 +213,8 @@ impl Replica {
         // The owner is set first, because changing it clears set-user-ID bits and capabilities.
         lchown(&location.path, Some(attributes.user), Some(attributes.group))?;
         let handle = FileHandle::open_local(&location.path, false)?;
-        // A new file may have inherited an access control list.
+        // A new file may have inherited an access control list from its directory, so the present extended
+        // attributes are removed first.
         for (name, _) in handle.read_stored_attributes()? {
             xattr::remove(&location.path, name)?;
         }
@@ -238,10 +253,11 @@ impl UpdateSink for Replica {
     fn clone_data(&mut self, path: &Bytes, original: &File) -> io::Result<bool> {
         let file = self.open(path)?;
         file.set_len(0)?;
+        // If the first attempt fails, the files may differ in `chattr +C`, so the second one aligns that.
         let is_cloned = ioctl_ficlone(file, original).is_ok()
-            || copy_no_cow_flag(original, file).and_then(|()| ioctl_ficlone(file, original)).is_ok();
+            || (copy_no_cow_flag(original, file).is_ok() && ioctl_ficlone(file, original).is_ok());
         if !is_cloned {
-            // A part may have been cloned.
+            // A failed attempt may have cloned a part of the file, and the scanner expects an empty file.
             file.set_len(0)?;
         }
         Ok(is_cloned)

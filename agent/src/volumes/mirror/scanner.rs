@@ -38,6 +38,7 @@ const FILE_SYSTEMS_WITH_EXACT_TIMES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683
 pub(crate) struct Scanner {
     root: PathBuf,
     block_size: u64,
+    /// `QUIET_TIME`, except in tests.
     pub(super) quiet_time: Duration,
     cancelled: CancellationToken,
     /// Files of the copy, by path.
@@ -89,25 +90,28 @@ impl Scanner {
         Scanner { root, block_size, quiet_time: QUIET_TIME, cancelled, entries: HashMap::new() }
     }
 
-    /// Sends the changes since the previous round. After an error, the scanner and its copy are of no use.
-    /// Blocks.
+    /// Runs a round: sends the changes since the previous round. The last round also computes the digest.
+    ///
+    /// This function blocks. After an error, the scanner no longer knows the content of the copy, so both
+    /// must be discarded.
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
         let mut previous = std::mem::take(&mut self.entries);
         let mut entries = HashMap::with_capacity(previous.len());
-        let mut pass = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
+        let mut round = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
         let mut digest = TreeDigest::default();
         describe_tree(&self.root, &mut |handle, file| {
-            let entry = pass.update_file(handle, &file, previous.remove(&file.path))?;
+            let entry = round.update_file(handle, &file, previous.remove(&file.path))?;
             if is_last {
                 digest.add(&file, &entry.blocks);
             }
             entries.insert(file.path, entry);
             Ok(())
         })?;
+        // The walk has taken out every file that still exists, so the remaining ones were deleted.
         for path in previous.keys() {
-            pass.send(path, Update::Remove(NoArguments {}))?;
+            round.send(path, Update::Remove(NoArguments {}))?;
         }
-        let bytes = pass.bytes;
+        let bytes = round.bytes;
         self.entries = entries;
         Ok(Round { bytes, digest: if is_last { digest.finish() } else { Bytes::new() } })
     }
@@ -130,6 +134,8 @@ impl ScanRound<'_> {
         self.sink.send(update)
     }
 
+    /// Sends what the copy lacks of one file: its creation, its content and its attributes. `previous` is the
+    /// state of the copy before, and the result is its state afterwards.
     fn update_file(
         &mut self,
         handle: &FileHandle,
@@ -140,13 +146,12 @@ impl ScanRound<'_> {
             return Err(io::Error::other("the copy was cancelled"));
         }
         let Description { path, file_type, attributes, size } = file;
-        let is_usable = |entry: &Entry| {
-            entry.file_type == *file_type && !self.new_linked_files.contains(&file_type.same_as)
+        let is_stale_hard_link = self.new_linked_files.contains(&file_type.same_as);
+        let mut entry = match previous {
+            Some(entry) if entry.file_type == *file_type && !is_stale_hard_link => entry,
+            _ => self.create_file(handle, file)?,
         };
-        let mut entry = match previous.filter(is_usable) {
-            Some(entry) => entry,
-            None => self.create_file(handle, file)?,
-        };
+        // Only regular files have a size, and only at the first of their hard links.
         if let Some(size) = *size
             && entry.version != Some(find_version(handle.metadata()))
         {
@@ -155,6 +160,7 @@ impl ScanRound<'_> {
             // sent again.
             entry.attributes = None;
         }
+        // `same_as` marks a further hard link to an earlier file, whose attributes were sent with that file.
         if file_type.same_as.is_empty() && entry.attributes.as_ref() != Some(attributes) {
             self.send(path, Update::Attributes(attributes.clone()))?;
             entry.attributes = Some(attributes.clone());
@@ -173,6 +179,8 @@ impl ScanRound<'_> {
         Ok(Entry { file_type: file.file_type.clone(), ..Entry::default() })
     }
 
+    /// Sends the size of a regular file, its new holes and its changed blocks. If the sink can clone the
+    /// file, no blocks are sent.
     fn update_data(
         &mut self,
         handle: &FileHandle,
@@ -184,14 +192,17 @@ impl ScanRound<'_> {
         let file = File::open(handle.path())?;
         let metadata = handle.metadata();
         entry.version = will_show_changes(&file, metadata, *quiet_time).then(|| find_version(metadata));
+        // A clone replaces the whole content, so it is only tried if no blocks of the file have been sent.
         let is_cloned = entry.blocks.is_empty() && self.sink.clone_data(path, &file)?;
         self.send(path, Update::Size(size))?;
         if is_cloned {
             return Ok(());
         }
+        // Forgets the hashes of the blocks beyond the new end.
         entry.blocks.split_off(&size);
         let reader = BlockReader { file: &file, size, block_size: *block_size, cancelled };
         let offsets = reader.list_blocks()?;
+        // Blocks that have data in the copy, but have become holes in the original.
         let holes: Vec<u64> =
             entry.blocks.keys().copied().filter(|offset| offsets.binary_search(offset).is_err()).collect();
         for offset in holes {
@@ -221,14 +232,15 @@ fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> 
         rustix::fs::fstatfs(file)
             .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))
     };
-    // A write to mapped memory sets the times only if its page is clean. Unlike `fsync`, this call does not
-    // wait for the disk's cache, which would take long with many files.
-    let clean_pages = || {
+    // A write to mapped memory sets the ctime only if its page is clean, so the dirty pages are written to
+    // disk. Unlike `fsync`, this call does not wait for the disk's cache, which would take long with many
+    // files.
+    let flush_dirty_pages = || {
         let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
             | libc::SYNC_FILE_RANGE_WRITE
             | libc::SYNC_FILE_RANGE_WAIT_AFTER;
         // SAFETY: The descriptor is open, and the call takes no pointers. The length 0 means the whole file.
         unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
     };
-    is_quiet && has_exact_times() && clean_pages()
+    is_quiet && has_exact_times() && flush_dirty_pages()
 }

@@ -19,19 +19,23 @@ const MAX_ANSWER_SIZE: usize = 16 << 20;
 /// Largest number of characters of a plugin's error in a message.
 const MAX_ERROR_CHARS: usize = 400;
 
-/// Reason why a call has failed.
+/// Reason why a call to a plugin has failed.
 #[derive(Debug, Error)]
 pub(super) enum PluginError {
-    /// The plugin has answered with an error.
+    /// The failure is definite. The plugin has answered with an error, or its answer is unusable: it is not
+    /// JSON, shows that the plugin provides no volumes, or names an invalid mount point. The probe of a new
+    /// plugin also reports an invalid plugin file in this way.
     #[error("{0}")]
     Refused(String),
-    /// The plugin may or may not have executed the call.
+    /// The plugin could not be found or reached, or its answer was incomplete or too large. It may or may not
+    /// have executed the call.
     #[error("{0}")]
     NoAnswer(String),
 }
 
 impl PluginError {
-    /// Converts the error into one whose type shows whether a disk was full. Plugins only send text.
+    /// Converts the error into an `anyhow::Error`. Plugins only send text, so a text about a full disk
+    /// becomes an I/O error of the kind `StorageFull`, which callers can recognize.
     pub(super) fn classify(self) -> anyhow::Error {
         match &self {
             PluginError::Refused(reason) if reports_full_disk(reason) => {
@@ -83,7 +87,7 @@ impl Plugin {
             .call("VolumeDriver.Create", Some(json!({ "Name": name, "Opts": options })), LONG_TIMEOUT)
             .await
         {
-            // Another node may have been faster.
+            // Another node may have created the volume since the check above.
             Err(PluginError::Refused(_)) if self.has_volume(name).await? => Ok(()),
             created => created.map(drop),
         }
@@ -104,7 +108,8 @@ impl Plugin {
         Ok(find_mount_point(&answer))
     }
 
-    /// Returns the directory of a mounted volume. `path` is the result of [`Plugin::mount`].
+    /// Returns the directory of a mounted volume, and fails if the agent cannot use it. `path` is the result
+    /// of [`Plugin::mount`]; if it is empty, the plugin is asked for the directory.
     pub(super) async fn check_mount_point(
         &self,
         name: &str,
@@ -131,12 +136,14 @@ impl Plugin {
             .map(drop)
     }
 
+    /// Removes a volume. It is no error if the volume does not exist.
     pub(super) async fn remove_if_present(&self, name: &str) -> Result<(), PluginError> {
         let Err(error) = self.call("VolumeDriver.Remove", Some(json!({ "Name": name })), SHORT_TIMEOUT).await
         else {
             return Ok(());
         };
-        // Unlike an error of `Get`, a list shows for certain that the volume is gone.
+        // The removal may have failed because the volume is already gone. An error of `Get` can have other
+        // causes, so only the list shows that for certain.
         let list = self.call("VolumeDriver.List", Some(json!({})), SHORT_TIMEOUT).await;
         let is_missing = list.is_ok_and(|list| {
             find_field(&list, "Volumes")
@@ -148,6 +155,8 @@ impl Plugin {
         if is_missing { Ok(()) } else { Err(error) }
     }
 
+    /// Calls a method, and returns its answer. A call has succeeded only if the status is 200 and the body is
+    /// JSON whose field `Err` is missing or empty.
     async fn call(
         &self,
         method: &str,
@@ -160,8 +169,8 @@ impl Plugin {
         };
         let call = self.client.post(format!("{}/{method}", self.url)).timeout(timeout);
         let call = call.header("Accept", MEDIA_TYPE).header("Content-Type", MEDIA_TYPE);
-        let body = request.map(|request| request.to_string()).unwrap_or_default();
-        let mut response = call.body(body).send().await.map_err(no_answer)?;
+        let request_body = request.map(|request| request.to_string()).unwrap_or_default();
+        let mut response = call.body(request_body).send().await.map_err(no_answer)?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(no_answer)? {
             body.extend_from_slice(&chunk);

@@ -1,5 +1,5 @@
-//! Finds plugins as Docker does: by a socket `NAME.sock`, or by a file `NAME.spec` or `NAME.json` with their
-//! address. Each can also be in a directory `NAME`.
+//! Finds Docker volume plugins as Docker does: by a socket `NAME.sock`, or by a file `NAME.spec` or
+//! `NAME.json` with the plugin's address. Each of these can also be in a subdirectory `NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,9 +26,16 @@ const MAX_PLUGINS: usize = 64;
 /// Volume plugins of this node.
 pub(crate) struct PluginList {
     directories: Vec<PathBuf>,
-    /// For each plugin that has answered: the modification time of its file, and its scope, or `None` if it
-    /// provides no volumes. A plugin is probed again when its file changes.
-    probe_cache: BTreeMap<String, (SystemTime, Option<PluginScope>)>,
+    /// Results of earlier probes, by the name of the plugin.
+    probe_cache: BTreeMap<String, Probe>,
+}
+
+/// What a plugin has said about itself.
+struct Probe {
+    /// Modification time of the plugin's socket or file. The plugin is probed again when this time changes.
+    modified: SystemTime,
+    /// `None` if the plugin cannot be used for volumes.
+    scope: Option<PluginScope>,
 }
 
 impl PluginList {
@@ -36,41 +43,51 @@ impl PluginList {
         PluginList { directories, probe_cache: BTreeMap::new() }
     }
 
-    /// Returns the scope of each plugin that has answered since its file was created.
+    /// Returns the scope of each usable volume plugin. Plugins that are new or whose file has changed are
+    /// probed. A plugin that does not answer is left out, and is probed again by the next call.
     pub(crate) async fn read(&mut self) -> BTreeMap<String, PluginScope> {
-        let to_name = |file: String| {
-            let stem = file.rsplit_once('.').filter(|(_, extension)| EXTENSIONS.contains(extension));
-            stem.map_or(file.as_str(), |(stem, _)| stem).to_owned()
-        };
-        let names: BTreeSet<String> =
-            self.directories.iter().flat_map(|path| list_names(path)).map(to_name).collect();
+        let files = self.directories.iter().flat_map(|path| list_names(path));
+        let names: BTreeSet<String> = files.map(|file| strip_extension(&file).to_owned()).collect();
         let mut previous = std::mem::take(&mut self.probe_cache);
+        // The name of the built-in driver cannot refer to a plugin.
         for name in names.into_iter().filter(|name| name != LOCAL_DRIVER).take(MAX_PLUGINS) {
             let file = find_file(&self.directories, &name);
-            let Some(time) = file.and_then(|file| file.metadata().ok()?.modified().ok()) else { continue };
-            let scope = match previous.remove(&name).filter(|(known_time, _)| *known_time == time) {
-                Some((_, scope)) => scope,
-                None => match tokio::time::timeout(PROBE_TIMEOUT, self.probe(&name)).await {
+            let Some(modified) = file.and_then(|file| file.metadata().ok()?.modified().ok()) else {
+                continue;
+            };
+            let scope = match previous.remove(&name) {
+                Some(cached) if cached.modified == modified => cached.scope,
+                _ => match tokio::time::timeout(PROBE_TIMEOUT, self.probe(&name)).await {
                     Ok(Ok(scope)) => Some(scope),
                     Ok(Err(PluginError::Refused(reason))) => {
                         tracing::info!(plugin = name, reason, "a plugin is not used for volumes");
                         None
                     }
-                    // The plugin may be starting.
+                    // The plugin may still be starting, so this result is not cached.
                     Ok(Err(PluginError::NoAnswer(_))) | Err(_) => continue,
                 },
             };
-            self.probe_cache.insert(name, (time, scope));
+            self.probe_cache.insert(name, Probe { modified, scope });
         }
-        self.probe_cache.iter().filter_map(|(name, (_, scope))| Some((name.clone(), (*scope)?))).collect()
+        self.probe_cache.iter().filter_map(|(name, probe)| Some((name.clone(), probe.scope?))).collect()
     }
 
+    /// Asks a plugin whether it provides volumes, and for their scope. Unlike in `connect`, an invalid file
+    /// is a refusal, so that it is only read again when it has changed.
     async fn probe(&self, name: &str) -> Result<PluginScope, PluginError> {
         let file = find_file(&self.directories, name).ok_or_else(|| describe_missing(&self.directories))?;
         let plugin =
             read_plugin(&file).map_err(|error| PluginError::Refused(describe_invalid(&file, &error)))?;
         plugin.activate().await?;
         plugin.read_scope().await
+    }
+}
+
+/// Returns the plugin's name for an entry of a plugin directory: `nfs.sock` and `nfs` both give `nfs`.
+fn strip_extension(file: &str) -> &str {
+    match file.rsplit_once('.') {
+        Some((stem, extension)) if EXTENSIONS.contains(&extension) => stem,
+        _ => file,
     }
 }
 
@@ -89,6 +106,7 @@ fn describe_missing(directories: &[PathBuf]) -> PluginError {
     PluginError::NoAnswer(format!("it is not in {}: check that the plugin runs", directories.join(", ")))
 }
 
+/// Returns the socket or file of a plugin. Names that could lead out of the directories are not looked up.
 fn find_file(directories: &[PathBuf], name: &str) -> Option<PathBuf> {
     if name.contains('/') || name.starts_with('.') {
         return None;
@@ -124,7 +142,8 @@ fn read_plugin(file: &Path) -> Result<Plugin> {
     Ok(Plugin { client, url: url.trim_end_matches('/').to_owned() })
 }
 
-/// Applies `TLSConfig`. As in Docker, the certificate of a plugin is only checked with `CAFile`.
+/// Applies the `TLSConfig` of a plugin's JSON file. As in Docker, the plugin's certificate is verified only
+/// if `CAFile` is set and `InsecureSkipVerify` is not.
 fn configure_tls(tls: &Value) -> Result<ClientConfig> {
     let read = |field: &str| {
         let path = find_field(tls, field).as_str().filter(|path| !path.is_empty());

@@ -1,5 +1,5 @@
-//! Limits on btrfs: the directory is a subvolume, and its quota group has the limit. The structures are from
-//! `linux/btrfs.h`.
+//! Limits the size of a directory on btrfs: the directory is a subvolume, and its quota group has the limit.
+//! The structures are from `linux/btrfs.h`.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,12 +15,14 @@ const SUBVOLUME_INODE: u64 = 256;
 /// Flag of a limit for all data to which a group refers, also if other subvolumes share it.
 const MAX_REFERENCED: u64 = 1;
 
+/// `btrfs_ioctl_vol_args`.
 #[repr(C)]
 struct NewSubvolume {
     source: i64,
     name: [u8; 4088],
 }
 
+/// `btrfs_ioctl_qgroup_limit_args`.
 #[repr(C)]
 #[derive(Default)]
 struct GroupLimit {
@@ -37,7 +39,7 @@ const QGROUP_LIMIT: libc::Ioctl = libc::_IOR::<GroupLimit>(0x94, 43);
 
 /// Fails unless the file system of `directory` has quotas.
 pub(super) fn check_enabled(directory: &File) -> Result<(), QuotaError> {
-    // Without flags, no limit is changed.
+    // A request without flags changes no limit, but still fails with `ENOTCONN` if quotas are disabled.
     match change_limit(directory, &GroupLimit::default()) {
         Err(error) if error.raw_os_error() == Some(libc::ENOTCONN) => Err(QuotaError::Unsupported(
             "the btrfs of the agent's volumes has no quotas; enable them on the node: btrfs quota enable MOUNT_POINT",
@@ -48,7 +50,9 @@ pub(super) fn check_enabled(directory: &File) -> Result<(), QuotaError> {
 
 pub(super) fn create_subvolume(parent: &File, name: &OsStr) -> io::Result<()> {
     let mut request = NewSubvolume { source: 0, name: [0; 4088] };
-    request.name.iter_mut().zip(name.as_bytes()).for_each(|(target, byte)| *target = *byte);
+    for (target, byte) in request.name.iter_mut().zip(name.as_bytes()) {
+        *target = *byte;
+    }
     // SAFETY: the request has the layout that this command reads. The kernel terminates the name itself.
     check_result(unsafe { libc::ioctl(parent.as_raw_fd(), SUBVOL_CREATE, &raw const request) })
 }
@@ -63,6 +67,7 @@ pub(super) fn set_limit(directory: &File, bytes: u64) -> io::Result<bool> {
 }
 
 fn change_limit(directory: &File, limit: &GroupLimit) -> io::Result<()> {
-    // SAFETY: the limit has the layout of this command, which only reads it in spite of its number.
+    // SAFETY: the limit has the layout of this command. The kernel only reads it, although the command is
+    // declared with `_IOR`.
     check_result(unsafe { libc::ioctl(directory.as_raw_fd(), QGROUP_LIMIT, std::ptr::from_ref(limit)) })
 }

@@ -1,5 +1,6 @@
-//! Limits on XFS and ext4: the directory has a project of its own, which new files inherit, and the project
-//! has the limit. The structures are from `linux/fs.h`, `linux/quota.h` and `linux/dqblk_xfs.h`.
+//! Limits the size of a directory on XFS and ext4 with project quotas. The directory has a project id of its
+//! own, which new files inherit, and the project has the limit. The structures are from `linux/fs.h`,
+//! `linux/quota.h` and `linux/dqblk_xfs.h`.
 
 use std::fs::File;
 use std::io;
@@ -28,6 +29,7 @@ const SET_QUOTA: u32 = 0x80_0008;
 const BLOCK_LIMITS: u32 = 1;
 const BLOCK_SIZE: u64 = 1024;
 
+/// `fsxattr`: attributes of a file.
 #[repr(C)]
 #[derive(Default)]
 struct Attributes {
@@ -37,6 +39,7 @@ struct Attributes {
     rest: [u32; 3],
 }
 
+/// `if_dqblk`: limits and usage of a project.
 #[repr(C)]
 #[derive(Default)]
 struct Quota {
@@ -49,6 +52,7 @@ struct Quota {
     valid: u32,
 }
 
+/// `fs_quota_stat`: state of the quotas of a file system.
 #[repr(C)]
 #[derive(Default)]
 struct QuotaState {
@@ -60,17 +64,19 @@ struct QuotaState {
 const GET_ATTRIBUTES: libc::Ioctl = libc::_IOR::<Attributes>(b'X' as u32, 31);
 const SET_ATTRIBUTES: libc::Ioctl = libc::_IOW::<Attributes>(b'X' as u32, 32);
 
-/// Fails with `hint` unless the file system of `directory` enforces project quotas. It may also only count
-/// them.
+/// Fails with `hint` unless the file system of `directory` enforces project quotas. It is not enough that the
+/// file system accounts for their usage.
 pub(super) fn check_enforced(directory: &File, hint: &'static str) -> Result<(), QuotaError> {
     let mut state = QuotaState::default();
     // SAFETY: the state has the layout that this command writes.
     match unsafe { control_quota(directory, GET_STATE, 0, &mut state) } {
         Ok(()) if state.flags & IS_ENFORCED != 0 => Ok(()),
-        Err(error) if !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::ESRCH | libc::EINVAL)) => {
-            Err(error.into())
-        }
-        _ => Err(QuotaError::Unsupported(hint)),
+        Ok(()) => Err(QuotaError::Unsupported(hint)),
+        Err(error) => match error.raw_os_error() {
+            // The kernel lacks `quotactl_fd`, or the file system has no project quotas.
+            Some(libc::ENOSYS | libc::ESRCH | libc::EINVAL) => Err(QuotaError::Unsupported(hint)),
+            _ => Err(error.into()),
+        },
     }
 }
 
@@ -83,9 +89,10 @@ pub(super) fn assign(directory: &File) -> io::Result<()> {
         match unsafe { control_quota(directory, GET_QUOTA, project, &mut quota) } {
             // This id is in use: try another one.
             Ok(()) if quota.used_inodes > 0 || quota.max_blocks > 0 => {}
+            Ok(()) => break project,
             // XFS has no record of an unused project.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => break project,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => break project,
+            Err(error) => return Err(error),
         }
     };
     let current = read_attributes(directory)?;
@@ -98,8 +105,9 @@ pub(super) fn assign(directory: &File) -> io::Result<()> {
 /// another project may also contain other data.
 pub(super) fn set_limit(parent: &File, directory: &File, bytes: u64) -> io::Result<bool> {
     let Attributes { flags, project, .. } = read_attributes(directory)?;
-    let is_own = PROJECTS.contains(&project) && project != read_attributes(parent)?.project;
-    if !is_own || flags & INHERITS_PROJECT == 0 {
+    // A project that the parent has, too, was only inherited from there.
+    let is_assigned_here = PROJECTS.contains(&project) && project != read_attributes(parent)?.project;
+    if !is_assigned_here || flags & INHERITS_PROJECT == 0 {
         return Ok(false);
     }
     let mut quota = Quota { max_blocks: bytes.div_ceil(BLOCK_SIZE), valid: BLOCK_LIMITS, ..Quota::default() };

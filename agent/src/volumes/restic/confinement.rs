@@ -1,9 +1,11 @@
-//! Mount namespace in which restic runs.
+//! Mount namespace in which restic, the program that makes backups of volumes, runs.
 //!
-//! restic walks and restores files by their paths, as root. A container can replace a directory of its volume
-//! by a link meanwhile, and whoever writes a repository chooses the links of a restore. So the kernel follows
-//! no link in the volume and the repository (`nosymfollow`), and of the node's other files, restic sees only
-//! its cache and what programs need to run.
+//! restic runs as root, and walks and restores files by their paths. Symbolic links could lead it to other
+//! files of the node: a container can replace a directory of its volume with a link during a backup, and
+//! whoever can write to a repository chooses the links of a restore. The namespace prevents that in two ways:
+//!
+//! * The volume and the repository are mounted with `nosymfollow`.
+//! * Of the node's other files, restic sees only its cache and what programs need to run.
 
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File};
@@ -39,6 +41,7 @@ const SYSTEM_PATHS: [&str; 29] = [
 ];
 /// Directory of the files with secrets. It exists only in the namespace, and in memory.
 const SECRETS_DIR: &str = "/.secrets";
+/// Omitted argument of `mount`.
 const NONE: Option<&str> = None;
 
 /// Files that restic may use for a repository.
@@ -87,15 +90,17 @@ impl Confinement {
         path
     }
 
-    /// Makes a command run in a namespace of its own. `directory` has the data to read or to restore, and
-    /// becomes the command's working directory.
+    /// Makes a command run in a namespace of its own. `directory` contains the files to back up or receives
+    /// the restored files, and becomes the command's working directory.
     pub(super) async fn confine(&self, command: &mut Command, directory: Option<&Path>) -> io::Result<()> {
         let working_dir = CString::new(directory.unwrap_or(Path::new("/")).as_os_str().as_bytes())?;
-        let files = self.clone();
+        let confinement = self.clone();
         let directory = directory.map(Path::to_owned);
-        let create = move || run_on_new_thread(|| files.create_namespace(directory.as_deref()));
+        // The thread ends up in the new namespace, so it must not be one of tokio's.
+        let create = move || run_on_new_thread(|| confinement.create_namespace(directory.as_deref()));
         let namespace = tokio::task::spawn_blocking(create).await??;
-        // The root directory is in memory, and restic's temporary files are large.
+        // The namespace's root directory is in memory, so restic's large temporary files go to the cache on
+        // disk.
         command.env("TMPDIR", &self.cache);
         // SAFETY: The closure makes two system calls, and neither allocates nor locks.
         unsafe {
@@ -134,6 +139,7 @@ impl Confinement {
         for path in self.repository.as_deref().into_iter().chain(directory) {
             mount_trees.push((path.to_owned(), copy_without_links(path).map_err(name_path(path))?));
         }
+        // Parents are mounted first, so that they do not hide the mounts below them.
         mount_trees.sort_by(|first, second| first.0.cmp(&second.0));
         // Switch to an empty tmpfs as the root; any directory can serve as its mount point. The old root ends
         // up on top of it, and is unmounted: see pivot_root(2).
@@ -174,18 +180,20 @@ fn copy_mounts(path: &Path) -> io::Result<OwnedFd> {
     Ok(open_tree(CWD, path, flags)?)
 }
 
-/// Copies the mounts at and below a directory. In the copy, links are not followed and devices are not
-/// opened.
+/// Copies the mounts at and below a directory. In the copy, symbolic links are not followed, devices cannot
+/// be opened, and programs cannot be executed.
 fn copy_without_links(directory: &Path) -> io::Result<OwnedFd> {
     let directory = directory.canonicalize()?;
     mount(Some(&directory), &directory, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
-    // `mount_setattr` could change all mounts at once, but knows this flag only since Linux 5.14.
+    // Each mount is remounted separately. `mount_setattr` could change all at once, but knows `nosymfollow`
+    // only since Linux 5.14.
     let no_links = MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW);
     let limits = no_links | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     for entry in read_mounts("thread-self")? {
         let mount_point = Path::new(&entry.mount_point);
         if mount_point.starts_with(&directory) {
             let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | limits;
+            // A remount replaces all flags, so a read-only mount would otherwise become writable.
             flags.set(MsFlags::MS_RDONLY, entry.options.split(',').any(|option| option == "ro"));
             mount(NONE, mount_point, NONE, flags, NONE)?;
         }
@@ -199,6 +207,7 @@ fn write_file(mut content: impl io::Read, path: &Path) -> io::Result<()> {
     io::copy(&mut content, &mut file).map(drop)
 }
 
+/// Mounts a result of `copy_mounts` at `path`, and creates the mount point first.
 fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
     if FileType::from_raw_mode(fstat(copy)?.st_mode) == FileType::Directory {
         fs::create_dir_all(path)?;

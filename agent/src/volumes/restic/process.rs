@@ -1,4 +1,5 @@
-//! Runs restic with the location and the secrets of a repository. No secret is an argument or on a disk.
+//! Runs restic, the program that makes backups of volumes, with the location and the secrets of a repository.
+//! Secrets are passed in environment variables and in files in memory, never as arguments or on a disk.
 
 use std::ffi::OsString;
 use std::io;
@@ -50,8 +51,9 @@ const MISSING_ENDINGS: [&str; 4] = [
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct ResticError {
-    /// Exit code, if it has run.
+    /// Exit code; `None` if restic did not start, made no progress, or was killed by a signal.
     pub(super) code: Option<i32>,
+    /// Standard output of restic.
     pub(super) output: Vec<u8>,
     pub(super) message: String,
 }
@@ -60,8 +62,8 @@ impl ResticError {
     /// Returns whether the storage has answered that there is no repository. Before version 0.17, restic has
     /// no exit code for that.
     pub(super) fn is_missing(&self) -> bool {
-        // restic ends the error with "Is there a repository at the following location?" and the location,
-        // which could contain any words.
+        // restic ends the error with "Is there a repository at the following location?" and the location.
+        // That part is cut off, because the location could contain any words.
         let cause = self.message.split("Is there a repository").next().unwrap_or_default().trim_end();
         let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
         self.code == Some(NO_REPOSITORY) || (cause.contains("unable to open config file") && is_absent)
@@ -86,7 +88,8 @@ impl Launcher {
     pub(super) async fn new(request: &OpenRepository, cache: &Path, progress: Arc<Progress>) -> Result<Self> {
         let location = &request.repository;
         let kind = Repository::parse(location).map_err(|reason| anyhow!("the repository {reason}"))?;
-        // restic itself creates the directories below the base, where the kernel follows no link.
+        // `base` is the location of the cluster's repository, if this one lies within it. Only the base has
+        // to exist: restic creates the directories below it, where `Confinement` lets it follow no link.
         let directory = if request.base.is_empty() { location } else { &request.base };
         if kind == Repository::Directory {
             check_directory(directory).await?;
@@ -105,6 +108,8 @@ impl Launcher {
         Ok(launcher)
     }
 
+    /// Passes on the secrets of the request: the repository's password, the keys for S3, and the files for
+    /// SSH.
     fn add_secrets(&mut self, request: &OpenRepository, kind: &Repository) {
         let find = |purpose: &str| request.secrets.get(purpose).map(|secret| &secret[..]);
         // restic reads the content as it does with `--password-file`, so users can open the repository with
@@ -113,7 +118,9 @@ impl Launcher {
         self.variables.push(("RESTIC_PASSWORD_FILE", password.into()));
         for (purpose, name) in [("access_key", "AWS_ACCESS_KEY_ID"), ("secret_key", "AWS_SECRET_ACCESS_KEY")]
         {
-            self.variables.extend(find(purpose).map(|key| (name, decode_text(key).into())));
+            if let Some(key) = find(purpose) {
+                self.variables.push((name, decode_text(key).into()));
+            }
         }
         let Repository::Sftp { destination } = kind else { return };
         let mut ssh = "ssh -o BatchMode=yes -o ConnectTimeout=30 -o ServerAliveInterval=60".to_owned();
@@ -121,17 +128,17 @@ impl Launcher {
             [("ssh_key", "-o IdentitiesOnly=yes -i "), ("known_hosts", "-o UserKnownHostsFile=")]
         {
             if let Some(secret) = find(purpose) {
-                // OpenSSH rejects keys with the line ends of Windows, or without a last one.
-                let path = self
-                    .confinement
-                    .add_secret(format!("{}\n", decode_text(secret).replace('\r', "")).as_bytes());
+                // OpenSSH rejects keys with Windows line endings, or without a final newline.
+                let text = format!("{}\n", decode_text(secret).replace('\r', ""));
+                let path = self.confinement.add_secret(text.as_bytes());
                 ssh = format!("{ssh} {option}{path}");
             }
         }
         self.options.push(format!("--option=sftp.command={ssh} -s {destination} sftp"));
     }
 
-    /// Runs restic, and returns its output. It ends if it makes no progress, or if the future is dropped.
+    /// Runs restic in `directory`, and returns its standard output. The process is ended if it makes no
+    /// progress, or if the future is dropped.
     pub(super) async fn run(&self, args: &[&str], directory: Option<&Path>) -> Result<Vec<u8>, ResticError> {
         let mut command = Command::new("restic");
         command.args(&self.options).args(args).env_clear().envs(self.variables.iter().cloned());
@@ -178,12 +185,13 @@ async fn check_directory(path: &str) -> Result<()> {
     }
 }
 
-/// Returns the text of a secret without the marks and spaces that editors add.
+/// Returns the text of a secret without the byte order mark and the surrounding white space that editors add.
 fn decode_text(secret: &[u8]) -> String {
     String::from_utf8_lossy(secret).trim_start_matches('\u{feff}').trim().to_owned()
 }
 
-/// Returns the end of restic's errors in one line. Earlier lines are often attempts that it has repeated.
+/// Returns the last `MAX_MESSAGE_CHARS` characters of restic's errors as one line. Earlier lines are often
+/// about attempts that restic has retried.
 fn summarize(errors: &str) -> String {
     let words: Vec<&str> = errors.split_whitespace().filter(|word| *word != "Fatal:").collect();
     let line = words.join(" ");

@@ -15,9 +15,11 @@ use crate::volumes::progress::{Progress, Work};
 
 /// Longest time without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// Longest time without progress for the first command of a job, which transfers little.
+/// Longest time without progress for `unlock` and `snapshots`. A job begins with one of them, and they
+/// transfer little.
 const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Least work that counts as progress. restic also renews its lock and repeats requests while it waits.
+/// Least work that counts as progress; either field is enough. It is not zero, because restic renews its lock
+/// and repeats requests even while it is stuck.
 const MIN_WORK: Work = Work { bytes: 256 << 10, ticks: 500 };
 /// Interval at which the counters of the process are polled.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -52,28 +54,32 @@ pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progr
     Ok(Output { status, stdout, stderr })
 }
 
-/// Reports the progress of a process, and returns when it has made none for the time `limit`.
+/// Reports the progress of the process `id`, and returns when it has made none for the time `limit`. `name`
+/// is restic's subcommand.
 async fn wait_for_stall(id: u32, limit: Duration, name: &str, progress: &Progress) {
-    // Each backup is a small file, so a list of thousands from a slow server advances in small steps.
+    // `snapshots` reads one small file for each backup. With thousands of them on a slow server, it advances
+    // only in small steps, so less work counts as progress.
     let min_bytes = if name == "snapshots" { MIN_WORK.bytes / 16 } else { MIN_WORK.bytes };
     let mut last = Work::default();
-    let mut since = Instant::now();
-    while since.elapsed() < limit {
+    let mut last_progress_at = Instant::now();
+    while last_progress_at.elapsed() < limit {
         sleep(INTERVAL).await;
-        // Without counters, only the leader's limit for the whole job applies.
         let now = Work::read(&format!("/proc/{id}"));
-        let has_advanced =
-            |now: Work| now.bytes >= last.bytes + min_bytes || now.ticks >= last.ticks + MIN_WORK.ticks;
-        if now.is_none_or(has_advanced) {
+        let has_advanced = match now {
+            Some(now) => now.bytes >= last.bytes + min_bytes || now.ticks >= last.ticks + MIN_WORK.ticks,
+            // The kernel has no counters, so only the leader's time limit for the whole job applies.
+            None => true,
+        };
+        if has_advanced {
             last = now.unwrap_or_default();
-            since = Instant::now();
+            last_progress_at = Instant::now();
             progress.report_bytes(last.bytes);
         }
     }
 }
 
-/// Process that is interrupted when this is dropped. If it were killed at once, its lock would keep other
-/// nodes from deleting backups, or from making them, for 30 minutes.
+/// Guard that sends restic `SIGINT` when it is dropped, so that restic can remove its lock of the repository.
+/// After an immediate kill, the lock would keep other nodes from making or deleting backups for 30 minutes.
 struct Process(Option<Child>);
 
 impl Drop for Process {
@@ -82,7 +88,7 @@ impl Drop for Process {
         let (Some(id), Ok(runtime)) = (child.id(), tokio::runtime::Handle::try_current()) else { return };
         // This fails only if the process has ended.
         let _ = kill(Pid::from_raw(id.cast_signed()), Signal::SIGINT);
-        // Dropping the child kills it.
+        // `child` is dropped after the timeout, which kills it: `Launcher::run` sets `kill_on_drop`.
         drop(runtime.spawn(async move { timeout(STOP_TIMEOUT, child.wait()).await }));
     }
 }

@@ -1,9 +1,10 @@
 //! Reconciliation loop of one *unit*: volumes that are replicated together from a *writer* node to a
 //! *standby* node. Their data is in a btrfs of their own, the *store*, whose subvolume `live` is what tasks
-//! use.
+//! use. A *plain* volume is in no unit.
 //!
-//! The unit's `Record` contains the leader's latest order. Twice a second, `take_step` brings the disk in
-//! line with it:
+//! The leader assigns the roles in an *order*. The order's *epoch* rises when a role changes, and its phase
+//! `Handover` asks the two nodes to swap their roles without losing data. The unit's `Record` contains the
+//! latest order. Twice a second, `take_step` brings the disk in line with it:
 //!
 //! ```text
 //! role in the record        step        work
@@ -14,9 +15,13 @@
 //!                                       rounds, or delete the unit
 //! ```
 //!
-//! Each step is idempotent, so it can be repeated after an error or a crash. In the record, `volumes` are the
-//! unit's present volumes, `known` all that it has ever had, and `own` the known volumes that no other node
-//! has.
+//! Each step is idempotent, so it can be repeated after an error or a crash. These fields of the record
+//! matter most:
+//!
+//! * `volumes`: the unit's present volumes; `known`: all that it has ever had
+//! * `own`: the known volumes that no other node has
+//! * `copy`: the name of the last btrfs snapshot that was replicated completely
+//! * `leftover`: set when this node has no role any more, and says what to do with that snapshot
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -43,14 +48,16 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 /// Time after a failed copy into or out of the store. Each attempt loads the disk, and may restart the tasks.
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Time between two checks whether the file of the store has to grow.
 const GROW_INTERVAL: Duration = Duration::from_millis(250);
 
+/// State of the loop.
 struct Duties {
     services: Arc<Services>,
     unit: Arc<Unit>,
     rounds: Rounds,
     next_round: Instant,
-    /// Time and reason of the last failed copy.
+    /// Time and reason of the failure, if the last copy into or out of the store has failed.
     copy_failure: Option<(Instant, String)>,
     /// Epoch of the last step as the writer.
     seen_epoch: u64,
@@ -60,7 +67,8 @@ struct Duties {
     is_finished: bool,
 }
 
-/// Does the work for a unit, until the node has nothing of it any more.
+/// Runs the loop for a unit, until the unit has been deleted from this node. Beside it, the writer's lease is
+/// renewed at the standby, and the store is enlarged.
 pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     let duties = Duties {
         services: services.clone(),
@@ -83,6 +91,7 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
 async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     loop {
         let blocking_unit = unit.clone();
+        // With 0 additional bytes, `grow` only restores the store's usual headroom.
         if let Err(error) = run_blocking(move || blocking_unit.store.grow(0)).await {
             tracing::warn!(
                 unit = unit.id,
@@ -130,7 +139,9 @@ impl Duties {
         .await
     }
 
+    /// Does what the node's role in `record` requires; see the table at the top.
     async fn take_step(&mut self, record: &Arc<Record>) -> Result<()> {
+        // Brings the lease file in line with the record. `None` means that no renewal has been granted.
         self.unit.update_lease(None)?;
         self.unit.status.lock().blocking_tasks.clear();
         if record.member.is_writer() {
@@ -150,7 +161,8 @@ impl Duties {
         }
     }
 
-    /// Mounts an existing store, and returns the volumes that have their data in it.
+    /// Mounts the store if it exists, and bind-mounts the volumes that this node may use at their `_data`
+    /// directories. Returns all volumes that have their data in the store.
     async fn mount(&mut self, record: &Arc<Record>) -> Result<Vec<String>> {
         let record = record.clone();
         let mut bound = self.unit.status.lock().bound.clone();
@@ -162,6 +174,8 @@ impl Duties {
             }
             bound.retain(|name| contained.contains(name));
             for name in &contained {
+                // A node that is not the writer still uses the volumes that no other node has, until
+                // `step_back` has moved them out.
                 let is_used_here = record.own.contains(name) || record.is_active_writer();
                 if is_used_here && bound.insert(name.clone()) {
                     placement.bind(name)?;
@@ -174,7 +188,8 @@ impl Duties {
         Ok(contained)
     }
 
-    /// Mounts a store again that has become read-only. Its tasks have to end first.
+    /// Mounts the store again after btrfs has made it read-only because of an error. Waits until the tasks
+    /// that use it have ended.
     async fn remount(&mut self, record: &Record) -> Result<()> {
         let volumes = &self.services.standbys.volumes;
         let id = &self.unit.id;
@@ -182,8 +197,8 @@ impl Duties {
         let names: Vec<String> = contained.cloned().collect();
         let _closed = self.close(&names).await;
         self.unit.status.lock().bound.clear();
-        // Forget the last round: after a remount, btrfs reuses the transaction numbers that it had not
-        // committed.
+        // `Rounds` detects changes by the transaction number of the last round. After a remount, btrfs reuses
+        // the numbers that it had not committed, so that round is forgotten.
         self.rounds = Rounds::default();
         let is_read_only = self.run_on_disk(move |placement| {
             names.iter().try_for_each(|name| placement.unbind(name))?;
@@ -212,6 +227,7 @@ impl Duties {
             delete(&placement.store.live())?;
             placement.store.create_live(Some(copy))?;
             step_record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
+            // If this node has a plain volume of the same name, `adopt` keeps its data as this snapshot.
             let snapshot = name_kept_snapshot(step_record.written_epoch);
             step_record.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
         })
@@ -221,6 +237,9 @@ impl Duties {
     }
 
     /// Takes one step as the writer. `contained` are the volumes whose data is in the store.
+    ///
+    /// If volumes have joined the unit, the step only moves them into the store. Otherwise, it moves out the
+    /// volumes that have left, sets the size limit, and sends a round if one is due.
     async fn write(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         let order = record.member.order();
         if self.seen_epoch != order.epoch {
@@ -230,8 +249,9 @@ impl Duties {
         self.seen_volumes.extend(contained.iter().cloned());
         let missing: Vec<String> =
             record.volumes.iter().filter(|name| !contained.contains(name)).cloned().collect();
-        // A volume that has vanished from the store must not be created again: the next round would replace
-        // the standby's good copy by an empty volume.
+        // A missing volume is not new, but has vanished, if the leader says that it was copied before
+        // (`was_copied`), or if this loop has seen it. It must not be created again: the next round would
+        // replace the standby's good copy with an empty volume.
         if let Some(name) = missing.iter().find(|name| record.was_copied || self.seen_volumes.contains(*name))
         {
             bail!(
@@ -243,24 +263,30 @@ impl Duties {
         }
         let leaving: Vec<String> =
             contained.iter().filter(|name| !record.volumes.contains(name)).cloned().collect();
+        // A failure to detach or to set the limit must not stop the replication, so it is returned only after
+        // the round.
         let detached = self.detach(leaving).await;
         self.delete_unused(record).await?;
         let limit = self.unit.find_limit();
         let limited = self.run_on_disk(move |placement| placement.store.set_limit(limit)).await;
         self.send_round(record).await?;
-        detached.and(limited)
+        detached?;
+        limited
     }
 
-    /// Deletes the directories in the store that belong to no volume any more.
+    /// Deletes what is no longer needed: the data of interrupted restores, the directories of volumes that
+    /// have been detached, and the scratch directory.
     async fn delete_unused(&mut self, record: &Arc<Record>) -> Result<()> {
         let record = record.clone();
         self.run_on_disk(move |placement| {
-            let mut unused = record
-                .known
-                .iter()
-                .filter(|name| !record.volumes.contains(name) && !placement.contains(name));
-            record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
-            unused.try_for_each(|name| delete(&placement.store.live().join(name)))?;
+            for name in &record.known {
+                placement.store.delete_staged(name)?;
+            }
+            for name in &record.known {
+                if !record.volumes.contains(name) && !placement.contains(name) {
+                    delete(&placement.store.live().join(name))?;
+                }
+            }
             placement.delete_scratch()
         })
         .await
@@ -283,7 +309,7 @@ impl Duties {
         self.unit.note_failure(&mut self.unit.status.lock().round_error, result.as_ref().err());
         if is_last && result.is_ok() {
             self.unit.change(|record| record.member.seal(order.version)).await?;
-            self.services.standbys.news.notify_one();
+            self.services.standbys.sync_requested.notify_one();
         }
         Ok(())
     }
@@ -314,15 +340,18 @@ impl Duties {
         claim
     }
 
-    /// Moves the data of volumes: copies most of it while their tasks run, and the rest when they have ended.
+    /// Moves the data of volumes into the store or out of it. For each volume, `begin` copies most of the
+    /// data while its tasks run, and `finish` copies the rest after they have ended.
+    ///
+    /// For `COPY_RETRY_DELAY` after a failure, this function only returns that failure again.
     async fn relocate(
         &mut self,
         names: &[String],
         begin: fn(Placement<'_>, &str) -> io::Result<TreeCopy>,
         finish: fn(Placement<'_>, &str, TreeCopy) -> io::Result<()>,
     ) -> Result<()> {
-        if let Some((_, reason)) =
-            self.copy_failure.as_ref().filter(|(time, _)| time.elapsed() < COPY_RETRY_DELAY)
+        if let Some((failed_at, reason)) = &self.copy_failure
+            && failed_at.elapsed() < COPY_RETRY_DELAY
         {
             bail!("{reason}");
         }
@@ -346,7 +375,8 @@ impl Duties {
         let result =
             work.await.with_context(|| format!("cannot move the data of {} on the node", names.join(", ")));
         self.copy_failure = result.as_ref().err().map(|error| (Instant::now(), format_error(error)));
-        // A failed step may have unmounted a volume. The next step mounts it again.
+        // A failed move may have unmounted a volume. Without its entry in `bound`, the next step mounts it
+        // again.
         self.unit.status.lock().bound.retain(|name| !names.contains(name));
         result
     }
@@ -354,6 +384,7 @@ impl Duties {
     /// Moves plain volumes into the store.
     async fn attach(&mut self, names: Vec<String>) -> Result<()> {
         let volumes = &self.services.standbys.volumes;
+        // A volume that is still in another unit has to be detached from that unit first.
         ensure!(
             names.iter().all(|name| find_unit(volumes, name).is_none()),
             "its data is still with other volumes"
@@ -361,8 +392,9 @@ impl Duties {
         let begin = |placement: Placement<'_>, name: &str| placement.begin_attach(name);
         let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.attach(name, copy);
         let result = self.relocate(&names, begin, finish).await;
-        // After a failure, tasks may use the volumes without a standby ("left out"), unless only the store
-        // could enforce a volume's size limit. Then its tasks wait and show this error.
+        // After a failure, the volumes are `left_out`: `Standbys::admit` lets tasks use them without a
+        // standby. The exception is a volume with a size limit that the node's own disk cannot enforce
+        // (`limit_outside`). Its tasks wait, and show this error.
         let failed = if result.is_err() { names } else { Vec::new() };
         let left_out: BTreeSet<String> = self
             .run_on_disk(move |placement| {
@@ -391,22 +423,7 @@ impl Duties {
         let (own, foreign): (Vec<String>, Vec<String>) =
             contained.iter().cloned().partition(|name| record.own.contains(name));
         self.detach(own).await?;
-        if !foreign.is_empty() {
-            let _closed = self.close(&foreign).await;
-            let record = record.clone();
-            self.run_on_disk(move |placement| {
-                for name in &foreign {
-                    let was_handed_over = record.member.is_sealed() && record.volumes.contains(name);
-                    if !was_handed_over {
-                        let snapshot = name_kept_snapshot(record.written_epoch);
-                        placement.save(name, &placement.store.live().join(name), &snapshot)?;
-                    }
-                    placement.give_up(name)?;
-                }
-                Ok(())
-            })
-            .await?;
-        }
+        self.give_up_volumes(record, foreign).await?;
         if record.leftover.is_some() {
             return self.remove(record).await;
         }
@@ -421,12 +438,40 @@ impl Duties {
         Ok(())
     }
 
-    /// Deletes a unit in which this node has no role any more. The leader's verdict (`Leftover`) can require
-    /// keeping the replicated copy, or saving it as volume snapshots first.
+    /// Removes volumes that another node has from this node, once their tasks have ended. Their data is first
+    /// saved as a volume snapshot, because it may contain writes that the other node lacks.
+    async fn give_up_volumes(&mut self, record: &Arc<Record>, names: Vec<String>) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let _closed = self.close(&names).await;
+        let record = record.clone();
+        self.run_on_disk(move |placement| {
+            for name in &names {
+                // After a handover, the other node has all writes, so no snapshot is needed.
+                let was_handed_over = record.member.is_sealed() && record.volumes.contains(name);
+                if !was_handed_over {
+                    let snapshot = name_kept_snapshot(record.written_epoch);
+                    placement.save(name, &placement.store.live().join(name), &snapshot)?;
+                }
+                placement.give_up(name)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Deletes a unit in which this node has no role any more. If the replicated copy may still matter, the
+    /// leader's verdict decides:
+    ///
+    /// * `Keep`: the leader cannot tell yet, so the unit stays for now.
+    /// * `Save`: the copy becomes a snapshot of each volume, and then the unit is deleted.
+    /// * `Discard`: the unit is deleted.
     async fn remove(&mut self, record: &Arc<Record>) -> Result<()> {
-        // The data of a writer is in its volumes or in snapshots by now, unless it has handed them over.
-        let is_needed = !record.member.is_writer() || record.member.is_sealed();
-        let needed_copy = if is_needed { record.copy.clone() } else { None };
+        // `step_back` has put a writer's newer data into plain volumes or snapshots, so its copy does not
+        // matter. A writer that has handed its volumes over (is sealed) has made no snapshots.
+        let copy_matters = !record.member.is_writer() || record.member.is_sealed();
+        let needed_copy = if copy_matters { record.copy.clone() } else { None };
         match (record.leftover, needed_copy) {
             (Some(Leftover::Keep), Some(_)) => return Ok(()),
             (Some(Leftover::Save), Some(copy)) => {

@@ -3,13 +3,14 @@
 //!
 //! Twice a second, the node sends a report for each of its units. The leader's response contains
 //!
-//! * an *order* for each unit in which the node has a role: epoch, writer, standby and phase. It can also
-//!   renew the writer's lease;
+//! * an *order* for each unit in which the node has a role: writer, standby, epoch (which rises when a role
+//!   changes) and the phase of a change of roles. It can also renew the *lease*, without which the writer's
+//!   tasks are killed;
 //! * a *leftover* verdict for each unit in which the node has no role any more: what to do with its data;
 //! * the volumes that belong to this node alone (`own_volumes`), and that need no unit (`plain_volumes`).
 //!
 //! This module stores orders and verdicts in the unit's `Record`, and `duties` carries them out. A node
-//! without units calls the leader only when `Standbys::news` is notified.
+//! without units calls the leader only when `Standbys::sync_requested` is notified.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,17 +29,20 @@ use super::unit::{Record, Unit};
 use super::{Services, duties};
 use crate::error::format_error;
 
-/// Shortest and longest time between two calls.
+/// Pause after each call.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Further pause while the node has units. A notification ends it early.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Longest wait for the leader's response.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Calls the leader until the process ends.
 pub(super) async fn run(services: Arc<Services>) {
     let standbys = &services.standbys;
     loop {
         let pause = if standbys.list_units().is_empty() { Duration::MAX } else { INTERVAL };
         // The next call follows a notification or the timeout, whichever comes first.
-        let _ = timeout(pause, standbys.news.notified()).await;
+        let _ = timeout(pause, standbys.sync_requested.notified()).await;
         if let Err(error) = sync(&services).await {
             tracing::debug!(error = format_error(&error), "the leader has not answered about standbys");
         }
@@ -46,14 +50,18 @@ pub(super) async fn run(services: Arc<Services>) {
     }
 }
 
+/// Sends the reports of all units, and stores the leader's response.
 async fn sync(services: &Arc<Services>) -> Result<()> {
     let standbys = &services.standbys;
     // A lease counts from the time at which its request was sent.
     let sent_at = read_clock();
     let channel = standbys.leader.lock().clone().context("there is no session")?;
     let units = standbys.list_units();
+    // Ask about the volumes for which tasks wait, and about all volumes that the units have ever had.
     let mut volumes = std::mem::take(&mut standbys.access.lock().awaited);
-    units.iter().for_each(|unit| volumes.extend(unit.read().known.iter().cloned()));
+    for unit in &units {
+        volumes.extend(unit.read().known.iter().cloned());
+    }
     let request = SyncStandbysRequest {
         reports: units.iter().map(|unit| unit.create_report()).collect(),
         volumes: volumes.iter().cloned().collect(),
@@ -75,6 +83,7 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
     }
     for unit in &units {
         let Some(number) = response.leftovers.get(&unit.id) else { continue };
+        // An unknown verdict counts as `Keep`, which deletes nothing.
         let leftover = Leftover::from(v1::StandbyLeftover::try_from(*number).unwrap_or_default());
         log_failure(&unit.id, unit.change(|record| store_leftover(record, leftover, &own)).await);
     }
@@ -87,6 +96,8 @@ fn log_failure(unit: &str, result: Result<()>) {
     }
 }
 
+/// Updates the volumes that tasks may use without a unit. The response replaces the earlier answers about the
+/// volumes in `asked`, and a volume that an order names is no longer plain.
 fn update_plain_volumes(services: &Services, asked: &BTreeSet<String>, response: &SyncStandbysResponse) {
     let is_ordered = |name: &String| response.orders.iter().any(|order| order.volumes.contains(name));
     let plain = &mut services.standbys.access.lock().plain;
@@ -106,19 +117,21 @@ async fn apply_order(
     let is_new = unit.is_none();
     let unit = match unit {
         Some(unit) => unit,
-        // A record that cannot be read must not be replaced.
+        // The unit may have a record on disk that was unreadable when the agent started. That record must not
+        // be replaced with an empty one, so it is read again, and an error ends this call.
         None => Arc::new(
             Unit::load(&message.unit, &standbys.volumes, &standbys.leases)?
                 .unwrap_or_else(|| Unit::new(&message.unit, &standbys.volumes, &standbys.leases)),
         ),
     };
-    let version = unit.read().member.order().version;
+    let previous_version = unit.read().member.order().version;
     unit.change(|record| store_order(record, services.node, &order, message, own)).await?;
-    if version < order.version {
+    if previous_version < order.version {
         let StandbyOrder { epoch, writer, standby, phase, .. } = order;
         tracing::info!(volumes = message.volumes.join(", "), epoch, %writer, ?standby, ?phase, "new order for a standby");
         unit.status.lock().round_error.clear();
-        standbys.news.notify_one();
+        // Report at once that the new order is stored.
+        standbys.sync_requested.notify_one();
     }
     if is_new {
         standbys.units.lock().insert(unit.id.clone(), unit.clone());
@@ -127,6 +140,8 @@ async fn apply_order(
     Ok(())
 }
 
+/// Copies an order into the record, unless it is older than the stored one. `order` is the part of `message`
+/// with the roles, `node` is this node, and `own` are the volumes that no other node has.
 fn store_order(
     record: &mut Record,
     node: NodeId,
@@ -138,13 +153,16 @@ fn store_order(
     if order.version < stored_order.version {
         return;
     }
-    // Keep the standby's address if a new leader does not know it yet.
-    if !message.address.is_empty() || stored_order.standby != order.standby {
+    // A new leader may not know the standby's address yet. Then the stored address stays, if the standby is
+    // the same.
+    let keeps_address = message.address.is_empty() && stored_order.standby == order.standby;
+    let had_order = stored_order.version > 0;
+    if !keeps_address {
         record.address.clone_from(&message.address);
     }
-    let had_order = stored_order.version > 0;
+    // A standby that becomes the writer must first turn its copy into the volumes' data (promotion). The
+    // first writer of a unit, which had no order before, has no copy.
     let becomes_writer = order.writer == node && !record.member.is_writer();
-    // The first writer of a unit has no copy to promote.
     record.awaits_promotion |= had_order && becomes_writer;
     record.member.follow(node, order);
     if record.member.is_writer() {
@@ -153,12 +171,15 @@ fn store_order(
     record.was_copied = message.was_copied;
     record.leftover = None;
     record.volumes.clone_from(&message.volumes);
+    // Only the limits of the order's volumes are replaced. Volumes that have left the unit keep theirs,
+    // because their data may still be in the unit's file system.
     record.size_limits.retain(|name, _| !message.volumes.contains(name));
     record.size_limits.extend(message.size_limits.clone());
     record.known.extend(message.volumes.iter().cloned());
     update_own(record, own);
 }
 
+/// Records that the node has no role in the unit any more, and what to do with its copy.
 fn store_leftover(record: &mut Record, leftover: Leftover, own: &BTreeSet<&String>) {
     // `Save` is final: the copy remains valuable even if the volume has started again elsewhere without its
     // data.

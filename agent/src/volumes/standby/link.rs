@@ -43,6 +43,7 @@ const QUEUE_LENGTH: usize = 8;
 #[error("the connection to the other node has failed: {0}")]
 pub(super) struct LinkError(String);
 
+/// Runs one send or receive with `FRAME_TIMEOUT`.
 async fn limit_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, LinkError> {
     let result = timeout(FRAME_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     result.map_err(|error| LinkError(error.to_string()))
@@ -53,6 +54,7 @@ pub(super) async fn send(link: &mut NodeLink, frame: Frame) -> Result<()> {
     Ok(limit_time(link.sink.send(bytes)).await?)
 }
 
+/// Returns the next frame. An `Error` frame of the standby becomes an error.
 pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
     let bytes =
         limit_time(link.stream.try_next()).await?.ok_or_else(|| LinkError("it was closed".to_owned()))?;
@@ -62,6 +64,7 @@ pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
     }
 }
 
+/// Waits for the standby's acknowledgement.
 pub(super) async fn receive_done(link: &mut NodeLink) -> Result<()> {
     let Frame::Done(_) = receive(link).await? else { bail!("the standby has sent an unexpected message") };
     Ok(())
@@ -71,14 +74,16 @@ pub(super) async fn receive_done(link: &mut NodeLink) -> Result<()> {
 #[derive(Default)]
 pub(super) struct WriterLink {
     link: Option<NodeLink>,
-    /// Epoch and address for which it was opened.
+    /// Epoch and standby's address for which the link was opened. The epoch rises when the leader changes the
+    /// writer or the standby.
     target: (u64, String),
-    /// End of the use of a link through the leader.
+    /// Time at which a relayed link is replaced; `None` for a direct link.
     expiry: Option<Instant>,
 }
 
 impl WriterLink {
-    /// Returns a link to the standby of `record`.
+    /// Returns a link to the standby of `record`. The previous link is reused, unless the target has changed
+    /// or the link has expired.
     pub(super) async fn open(&mut self, services: &Services, record: &Record) -> Result<&mut NodeLink> {
         let order = record.member.order();
         let target = (order.epoch, record.address.clone());
@@ -118,7 +123,8 @@ impl WriterLink {
     }
 }
 
-/// Joins the two directions of a gRPC call, whose messages carry bytes.
+/// Turns the two directions of a gRPC call into a link. `wrap` and `unwrap` convert between the bytes of a
+/// frame and the call's messages.
 fn join_call<T: Send + 'static>(
     sender: mpsc::Sender<T>,
     stream: Streaming<T>,
@@ -132,6 +138,7 @@ fn join_call<T: Send + 'static>(
     }
 }
 
+/// Opens a link that the leader relays to the unit's standby.
 async fn open_relay(standbys: &Standbys, unit: &str) -> Result<NodeLink> {
     let channel = standbys.leader.lock().clone().context("there is no session")?;
     let (sender, queue) = mpsc::channel(QUEUE_LENGTH);
@@ -144,14 +151,15 @@ async fn open_relay(standbys: &Standbys, unit: &str) -> Result<NodeLink> {
 
 impl Standbys {
     /// Serves a stream that the leader has requested, to relay a writer's link to this standby. If the unit
-    /// is unknown here, asks the leader for orders instead.
+    /// is unknown here, this node asks the leader for its current roles instead. The leader triggers that on
+    /// purpose with an empty unit.
     pub(crate) async fn answer_leader(
         &self,
         request: OpenStandby,
         sender: mpsc::Sender<StreamData>,
         stream: Streaming<StreamData>,
     ) {
-        let Some(unit) = self.find(&request.unit) else { return self.news.notify_one() };
+        let Some(unit) = self.find(&request.unit) else { return self.sync_requested.notify_one() };
         let unwrap = |message: StreamData| match message.data {
             Some(Data::Bytes(bytes)) => bytes,
             _ => Bytes::new(),

@@ -38,8 +38,8 @@ const MARKER_FILE: &str = "standby-unit";
 /// Directory of a unit for data that is unfinished, or no longer needed.
 const SCRATCH_DIR: &str = "scratch";
 
-/// Returns the id of the unit that has the data of a volume. A marker that cannot be read names no existing
-/// unit.
+/// Returns the id of the unit that has the data of a volume, or `None` for a plain volume. An unreadable
+/// marker gives the empty id, which no unit has, so that the volume is not mistaken for a plain one.
 pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
     let marker = volumes.join(name).join(MARKER_FILE);
     marker.exists().then(|| fs::read_to_string(marker).unwrap_or_default())
@@ -53,6 +53,7 @@ pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> Str
     )
 }
 
+/// Returns the size of all files in a directory, in bytes.
 fn measure(directory: &Path) -> io::Result<u64> {
     Ok(measure_tree(FileHandle::open_local(directory, false)?).map_err(io::Error::other)?.bytes)
 }
@@ -104,11 +105,13 @@ pub(crate) fn save_content(source: &Path, target: PathBuf) -> io::Result<()> {
     TreeCopy::begin_out_of_store(source, target)?.finish().map(drop)
 }
 
+/// Returns whether both paths exist and have the same device and inode.
 fn is_same_directory(first: &Path, second: &Path) -> bool {
     let identify = |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
     identify(first).is_some_and(|id| Some(id) == identify(second))
 }
 
+/// Bind-mounts a volume's directory in the store at its `_data`, unless it is already mounted there.
 fn bind(source: &Path, data: &Path) -> io::Result<()> {
     // The store's content may come from another node, which could have made `source` a symbolic link.
     if !fs::symlink_metadata(source).is_ok_and(|found| found.is_dir()) {
@@ -119,11 +122,14 @@ fn bind(source: &Path, data: &Path) -> io::Result<()> {
         fs::create_dir_all(data)?;
         mount(Some(source), data, NONE, MsFlags::MS_BIND, NONE)?;
     }
-    // As in any volume, programs can be run there. A device file from another node must not work here.
+    // The bind mount inherits the restrictions of the store's mount. The remount lifts them, so that links
+    // and programs work as in any volume. Only `nodev` stays, because a device file from another node must
+    // not work here.
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_NOATIME | MsFlags::MS_NODEV;
     Ok(mount(NONE, data, NONE, flags, NONE)?)
 }
 
+/// Removes all mounts at `data`. Several can be stacked there.
 fn unbind(data: &Path) -> io::Result<()> {
     loop {
         match umount2(data, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
@@ -135,6 +141,7 @@ fn unbind(data: &Path) -> io::Result<()> {
     }
 }
 
+/// Swaps two directories atomically and durably.
 fn exchange(first: &Path, second: &Path) -> io::Result<()> {
     renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE)?;
     sync_parent(second)
@@ -147,7 +154,9 @@ pub(super) struct Placement<'a> {
     /// Lock that prevents the concurrent removal of a volume.
     pub(super) markers: &'a Mutex<()>,
     pub(super) store: &'a Store,
+    /// Id of the unit.
     pub(super) unit: &'a str,
+    /// Size limits in bytes, by volume.
     pub(super) size_limits: &'a BTreeMap<String, u64>,
 }
 
@@ -187,8 +196,8 @@ impl Placement<'_> {
         find_unit(self.volumes, name).is_some_and(|id| id == self.unit)
     }
 
-    /// Changes the directory of a volume, unless the volume was removed meanwhile. Its name may belong to a
-    /// new volume by now.
+    /// Runs `change`, unless the volume is no longer in this unit. It may have been removed meanwhile, and
+    /// its name may belong to a new volume by now.
     fn change_contained(self, name: &str, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _markers = self.markers.lock();
         if self.contains(name) { change() } else { Ok(()) }
@@ -202,7 +211,8 @@ impl Placement<'_> {
         self.change_contained(name, || unbind(&self.data(name)))
     }
 
-    /// Sets the size limit of a volume on the node's own disk. Returns false if that disk cannot enforce it.
+    /// Sets the size limit of a plain volume on the node's own disk. Returns false only if the volume has a
+    /// limit that this disk cannot enforce.
     pub(super) fn limit_outside(self, name: &str) -> bool {
         match self.size_limits.get(name) {
             Some(bytes) if !self.contains(name) => quota::apply_limit(&self.data(name), *bytes).is_ok(),
@@ -210,14 +220,22 @@ impl Placement<'_> {
         }
     }
 
-    /// Begins to copy a volume into the store. One that does not exist is created.
-    pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
+    /// Creates a volume's directory if it is missing.
+    fn create_volume(self, name: &str) -> io::Result<()> {
+        // The cluster has placed the volume on this node, so it counts as having data here even while it is
+        // empty.
         let is_placed = true;
-        DirectoryCopy::new(self.volumes, name).create(is_placed)?;
+        DirectoryCopy::new(self.volumes, name).create(is_placed)
+    }
+
+    /// Begins to copy a volume into the store. A volume that does not exist is created.
+    pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
+        self.create_volume(name)?;
         if !self.store.has_live() {
             self.store.create_live(None)?;
         }
-        // The volume may be larger than its limit.
+        // The volume may be larger than its limit, so the limit is lifted for the copy. `Duties::write` sets
+        // it again.
         self.store.set_limit(None)?;
         TreeCopy::begin_into_store(self.store, &self.data(name), self.store.live().join(name))
     }
@@ -236,7 +254,8 @@ impl Placement<'_> {
     /// Begins to copy a volume out of the store.
     pub(super) fn begin_detach(self, name: &str) -> io::Result<TreeCopy> {
         let target = self.create_scratch(name)?.join("_data");
-        // If the disk has no quotas, the volume's next task reports that.
+        // A limit only works if the directory is prepared for it while it is empty. A disk without quotas is
+        // no error here: the volume's next task reports that.
         if self.size_limits.contains_key(name)
             && let Err(QuotaError::Io(error)) = quota::create_directory(&target)
         {
@@ -257,7 +276,8 @@ impl Placement<'_> {
         })
     }
 
-    /// Keeps a directory of the store as a snapshot of a volume, unless that was done or it does not exist.
+    /// Copies the directory `source` of the store to a snapshot of the volume. Does nothing if that snapshot
+    /// exists already, or if `source` does not exist.
     pub(super) fn save(self, name: &str, source: &Path, snapshot: &str) -> io::Result<()> {
         let snapshots = Snapshots::of(self.volumes, name);
         if snapshots.find(snapshot).is_ok() || !fs::symlink_metadata(source).is_ok_and(|found| found.is_dir())
@@ -303,12 +323,12 @@ impl Placement<'_> {
         let data = self.data(name);
         if if_exists(fs::read_dir(&data))?.is_some_and(|mut entries| entries.next().is_some()) {
             let scratch = self.create_scratch(name)?;
-            // The scratch directory is deleted after a crash, so the data must never be in it.
+            // The scratch directory is deleted after a crash, so the data must never be in it. The snapshot
+            // is therefore created empty, and the data is moved into it afterwards.
             let directory = Snapshots::of(self.volumes, name).add(snapshot, &scratch)?;
             fs::rename(&data, directory.join("_data"))?;
         }
-        let is_placed = true;
-        DirectoryCopy::new(self.volumes, name).create(is_placed)?;
+        self.create_volume(name)?;
         self.mark(name)
     }
 }
@@ -316,15 +336,20 @@ impl Placement<'_> {
 /// New data for a volume in a unit, for example from a restore. Dropping it deletes the staging directory:
 /// the new data before `commit`, and the replaced data after it.
 pub(crate) struct Replacement {
+    /// Staging directory in the store.
     staged: PathBuf,
+    /// The volume's directory in the store.
     present: PathBuf,
+    /// The volume's `_data`, at which `present` is mounted.
     data: PathBuf,
+    /// Lifts the store's size limit, because the old and the new data exist at the same time.
     _suspended_limit: Claim,
 }
 
 impl Replacement {
     pub(super) fn prepare(store: &Store, volumes: &Path, name: &str, source: &Path) -> io::Result<Self> {
-        // A rename cannot cross subvolumes, so the copy is in `live`.
+        // `commit` renames the staging directory, and a rename cannot cross subvolumes. So that directory is
+        // in `live`, too.
         let replacement = Replacement {
             staged: store.locate_staged(name),
             present: store.live().join(name),
@@ -335,7 +360,7 @@ impl Replacement {
         Ok(replacement)
     }
 
-    /// Makes it the data of the volume, which nothing may use.
+    /// Swaps the new data with the volume's present data. Nothing may use the volume.
     pub(crate) fn commit(&self) -> io::Result<()> {
         exchange(&self.staged, &self.present)?;
         bind(&self.present, &self.data)

@@ -1,6 +1,9 @@
 //! The standby node's side of the replication of a *unit*, a group of volumes. It answers two requests of the
-//! writer node: `Ask` renews the writer's lease, and `Start` begins a *round*, which transfers one btrfs
-//! snapshot.
+//! *writer*, the node whose tasks use the volumes:
+//!
+//! * `Ask` renews the writer's lease, without which its tasks are killed.
+//! * `Start` begins a *round*, which transfers one btrfs snapshot. It names the writer's *epoch*, a number
+//!   that rises when the leader changes a role.
 //!
 //! ```text
 //! writer                                standby
@@ -12,7 +15,12 @@
 //! ```
 //!
 //! A round counts only when it is complete and durable. The unit's record then names the snapshot as its
-//! `copy`. A record with `leftover` means that this node has no role in the unit any more.
+//! `copy`. The record also has the leader's latest *order*, which assigns the roles. A record with `leftover`
+//! means that this node has no role in the unit any more.
+//!
+//! The times of the copy and of the last contact with the writer are kept twice: on the boot clock
+//! (`read_clock`) for the reports to the leader, and on the wall clock (`now`) in the record, which outlives
+//! a reboot. The leader estimates from them how many writes a failover would lose.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -53,10 +61,12 @@ pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: Nod
             Frame::Start(epoch) => receive_round(&unit, caller, epoch, &mut link).await,
             _ => return,
         };
-        let is_done = result.is_ok();
-        let answer =
-            result.map_or_else(|error| Frame::Error(unit.describe_failure(&error)), |()| Frame::Done(true));
-        if send(&mut link, answer).await.is_err() || !is_done {
+        let has_failed = result.is_err();
+        let answer = match result {
+            Ok(()) => Frame::Done(true),
+            Err(error) => Frame::Error(unit.describe_failure(&error)),
+        };
+        if send(&mut link, answer).await.is_err() || has_failed {
             return;
         }
     }
@@ -68,8 +78,8 @@ fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     if record.member.order().writer == caller {
         unit.status.lock().observations.note_contact(read_clock(), Duration::ZERO);
     }
-    // The order alone is not enough: a dismissed standby keeps its last order, and an open link keeps the
-    // `Unit` alive after its removal.
+    // `confirms` only looks at the order, which is not enough: a dismissed standby keeps its last order, and
+    // an open link keeps the `Unit` alive after its removal.
     ensure!(record.leftover.is_none() && record.member.confirms(caller), NOT_STANDBY);
     // Store the time of this contact, so that this node knows after a restart that the writer was alive later
     // than the copy was made. This runs in the background, because the lease must not wait for the disk.
@@ -82,6 +92,8 @@ fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     Ok(())
 }
 
+/// Checks that `caller` may send a round, receives it under the lock of the unit's disk, and notes the
+/// outcome for the reports.
 async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut NodeLink) -> Result<()> {
     let check = || {
         let record = unit.read();
@@ -95,13 +107,14 @@ async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut 
     let _disk = unit.disk.lock().await;
     let base = check()?.copy.clone();
     let result = store_round(unit, caller, epoch, base, link).await;
-    // The leader prefers the standby's error to the writer's. A broken link is not reported, because it would
-    // hide the writer's reason for giving up.
+    // If both nodes report an error, the leader shows the standby's. So a broken link is not reported here,
+    // because it would hide the writer's reason for giving up.
     let own_error = result.as_ref().err().filter(|error| !error.is::<LinkError>());
     unit.note_failure(&mut unit.status.lock().round_error, own_error);
     result
 }
 
+/// Offers the snapshot `base` to the writer, receives the answer, and records the resulting copy.
 async fn store_round(
     unit: &Arc<Unit>,
     caller: NodeId,
@@ -110,6 +123,7 @@ async fn store_round(
     link: &mut NodeLink,
 ) -> Result<()> {
     let blocking_unit = unit.clone();
+    // Delete the snapshots of older or failed rounds, and offer `base` only if it really exists.
     let base = run_blocking(move || {
         blocking_unit.store.keep_only(base.as_deref())?;
         Ok(base.filter(|name| blocking_unit.store.has_snapshot(name)))
@@ -117,32 +131,19 @@ async fn store_round(
     .await?;
     // The age of the copy counts from now, because the writer makes its snapshot only after it has received
     // the offer.
-    let offered = read_clock();
+    let offered_on_boot_clock = read_clock();
     let offered_at = now();
     send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
     let name = match unit.run_in_epoch(epoch, receive(link)).await? {
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
-            let received = receive_stream(unit, epoch, &name, link).await;
-            let blocking_unit = unit.clone();
-            let expected = name.clone();
-            let has_failed = received.is_err();
-            let is_complete = run_blocking(move || {
-                if has_failed {
-                    // The next round, or the tasks after a failover, may need the space.
-                    blocking_unit.store.keep_only(base.as_deref())?;
-                    blocking_unit.store.reclaim_space()?;
-                }
-                blocking_unit.store.sync()?;
-                Ok(blocking_unit.store.has_snapshot(&expected))
-            });
-            let is_complete = is_complete.await;
-            received?;
-            ensure!(is_complete?, INVALID_STREAM);
+            receive_snapshot(unit, epoch, &name, base, link).await?;
             name
         }
         _ => bail!("the writer has sent an unexpected message"),
     };
+    // The roles may have changed during the round, so they are checked again. To save disk writes, an
+    // unchanged copy updates the record only every `STORE_INTERVAL`.
     let is_stored = unit.change(|record| {
         let is_accepted = record.leftover.is_none() && record.member.store_round(caller, epoch);
         let is_new = record.copy.as_ref() != Some(&name);
@@ -156,11 +157,41 @@ async fn store_round(
     });
     ensure!(is_stored.await?, NOT_STANDBY);
     let observations = &mut unit.status.lock().observations;
-    observations.note_copy(offered, Duration::ZERO);
+    observations.note_copy(offered_on_boot_clock, Duration::ZERO);
     observations.note_contact(read_clock(), Duration::ZERO);
     Ok(())
 }
 
+/// Receives the snapshot `name`, and makes it durable. After a failure, deletes every snapshot except `base`.
+async fn receive_snapshot(
+    unit: &Arc<Unit>,
+    epoch: u64,
+    name: &str,
+    base: Option<String>,
+    link: &mut NodeLink,
+) -> Result<()> {
+    let received = receive_stream(unit, epoch, name, link).await;
+    let has_failed = received.is_err();
+    let blocking_unit = unit.clone();
+    let name = name.to_owned();
+    let has_snapshot = run_blocking(move || {
+        let store = &blocking_unit.store;
+        if has_failed {
+            // The next round, or the tasks after a failover, may need the space.
+            store.keep_only(base.as_deref())?;
+            store.reclaim_space()?;
+        }
+        store.sync()?;
+        Ok(store.has_snapshot(&name))
+    })
+    .await;
+    // An error of the transfer takes precedence over an error of the cleanup.
+    received?;
+    ensure!(has_snapshot?, INVALID_STREAM);
+    Ok(())
+}
+
+/// Runs `btrfs receive` with the writer's stream. It is cancelled if the epoch ends.
 async fn receive_stream(unit: &Unit, epoch: u64, name: &str, link: &mut NodeLink) -> Result<()> {
     let mut command = tokio::process::Command::from(unit.store.create_receiver());
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -171,17 +202,19 @@ async fn receive_stream(unit: &Unit, epoch: u64, name: &str, link: &mut NodeLink
     result
 }
 
+/// Feeds the stream to the process `btrfs receive`, and waits for its exit.
 async fn run_receiver(child: &mut Child, name: &str, link: &mut NodeLink) -> Result<()> {
     let (stdin, stderr) =
         child.stdin.take().zip(child.stderr.take()).context("btrfs receive has no input")?;
-    let is_whole = feed_receiver(stdin, name, link).await?;
+    let has_read_all = feed_receiver(stdin, name, link).await?;
     let status = timeout(STALL_TIMEOUT, child.wait()).await.context(STALLED)??;
-    // The program ends at its first error, so the pipe has room for its messages.
+    // The program exits at its first error, so its few messages fit into the pipe, and can be read after the
+    // exit.
     let mut errors = Vec::new();
     stderr.take(MAX_ERROR_BYTES).read_to_end(&mut errors).await?;
     let errors = String::from_utf8_lossy(&errors);
     ensure!(
-        status.success() && is_whole,
+        status.success() && has_read_all,
         "btrfs receive: {}",
         errors.trim().lines().next_back().unwrap_or_default()
     );

@@ -14,10 +14,12 @@
 //!                               <-      Done
 //! ```
 //!
-//! Once the standby has a complete round, it can take over. So the writer puts itself under the lease before
-//! it sends `End`.
+//! The *epoch* is a number that rises when the leader changes the writer or the standby. Until the standby
+//! has a complete round of the present epoch, it cannot take over, and the writer needs no lease. So the
+//! writer starts to depend on the lease (`Unit::require_lease`) before it sends `End`.
 
 use std::convert::Infallible;
+use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,7 @@ use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
 use super::link::{WriterLink, receive, receive_done, send};
+use super::store::Store;
 use super::unit::{Record, Unit};
 use super::{Services, run_blocking};
 use crate::error::format_error;
@@ -47,19 +50,20 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible {
     let mut link = WriterLink::default();
     loop {
-        // Read the clock before the record. Then a request to a previous standby always has a time before the
-        // first round to the next standby, and cannot extend the lease that begins with that round.
-        let sent = read_clock();
+        // A granted lease counts from this time. The clock is read before the record, so that a request which
+        // still goes to a former standby has a time before the first round to the new standby. Its answer
+        // then cannot extend the lease that begins with that round.
+        let sent_at = read_clock();
         let record = unit.read();
         if record.is_active_writer() && record.member.order().standby.is_some() {
             let ask = async {
                 let link = link.open(services, &record).await?;
                 send(link, Frame::Ask(true)).await?;
                 receive_done(link).await?;
-                unit.update_lease(Some(sent))
+                unit.update_lease(Some(sent_at))
             };
             let answer = timeout(ASK_TIMEOUT, ask).await.context("it does not answer");
-            if let Err(error) = answer.and_then(|answer| answer) {
+            if let Err(error) | Ok(Err(error)) = answer {
                 tracing::debug!(
                     unit = unit.id,
                     error = format_error(&error),
@@ -74,10 +78,11 @@ pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible 
     }
 }
 
-/// Rounds of a writer.
+/// State that a writer keeps between its rounds.
 #[derive(Default)]
 pub(super) struct Rounds {
     link: WriterLink,
+    /// Result of the previous round; `None` if that round has failed.
     last: Option<SentSnapshot>,
 }
 
@@ -85,7 +90,7 @@ pub(super) struct Rounds {
 struct SentSnapshot {
     epoch: u64,
     name: String,
-    /// Transaction up to which it has all changes.
+    /// Number of the btrfs transaction up to which the snapshot has all changes.
     transaction: u64,
 }
 
@@ -104,12 +109,41 @@ impl Rounds {
             let link = self.link.open(services, record).await?;
             send_round(unit, link, epoch, last.filter(|last| last.epoch == epoch)).await
         };
-        let sent = round.await.inspect_err(|_| self.link.close())?;
-        self.last = Some(sent);
-        Ok(())
+        match round.await {
+            Ok(sent) => {
+                self.last = Some(sent);
+                Ok(())
+            }
+            Err(error) => {
+                self.link.close();
+                Err(error)
+            }
+        }
     }
 }
 
+/// What a round has to send.
+struct RoundPlan {
+    /// Snapshot that both nodes have, so that only the difference from it is sent.
+    base: Option<String>,
+    /// False if it is certain that the standby already has all writes.
+    has_changed: bool,
+}
+
+/// Deletes all snapshots except the one that the standby has offered, and plans the round. `transaction` is
+/// that of the offered snapshot, if it is known. Blocks.
+fn prepare_round(store: &Store, offer: String, transaction: Option<u64>) -> io::Result<RoundPlan> {
+    let base = store.has_snapshot(&offer).then_some(offer);
+    store.keep_only(base.as_deref())?;
+    let has_changed = match transaction {
+        Some(transaction) => store.has_changed_since(transaction)?,
+        None => true,
+    };
+    Ok(RoundPlan { base, has_changed })
+}
+
+/// Runs one round, and returns the snapshot that the standby has afterwards. `last` is the result of the
+/// previous round in this epoch. Waits for the standby are cancelled if the epoch ends (`run_in_epoch`).
 async fn send_round(
     unit: &Arc<Unit>,
     link: &mut NodeLink,
@@ -120,23 +154,16 @@ async fn send_round(
         send(link, Frame::Start(epoch)).await?;
         receive(link).await
     };
-    // The standby counts the age from its offer, so the snapshot must come after that.
+    // The standby counts the age of its copy from its offer, so the snapshot must be made after the offer has
+    // arrived.
     let Frame::Offer(offer) = unit.run_in_epoch(epoch, start).await? else {
         bail!("the standby has sent an unexpected message")
     };
     let last = last.filter(|last| last.name == offer);
     let blocking_unit = unit.clone();
     let transaction = last.as_ref().map(|last| last.transaction);
-    let (base, has_changed) = run_blocking(move || {
-        let base = Some(offer).filter(|name| blocking_unit.store.has_snapshot(name));
-        blocking_unit.store.keep_only(base.as_deref())?;
-        let has_changed = match transaction {
-            Some(transaction) => blocking_unit.store.has_changed_since(transaction)?,
-            None => true,
-        };
-        Ok((base, has_changed))
-    })
-    .await?;
+    let RoundPlan { base, has_changed } =
+        run_blocking(move || prepare_round(&blocking_unit.store, offer, transaction)).await?;
     if !has_changed && let Some(last) = last {
         send(link, Frame::Unchanged(true)).await?;
         unit.run_in_epoch(epoch, receive_done(link)).await?;
@@ -152,6 +179,7 @@ async fn send_round(
     Ok(SentSnapshot { epoch, name, transaction })
 }
 
+/// Sends `Begin` and the output of `btrfs send`, but not `End`.
 async fn send_stream(unit: &Unit, link: &mut NodeLink, name: &str, base: Option<&str>) -> Result<()> {
     send(link, Frame::Begin(name.to_owned())).await?;
     let mut command = tokio::process::Command::from(unit.store.create_sender(name, base));

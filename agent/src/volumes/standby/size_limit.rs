@@ -15,7 +15,7 @@ use super::store::{create_command, run};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Setting that the file system has.
+/// Limit that the file system has at present, as far as this process knows.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Setting {
     #[default]
@@ -24,16 +24,19 @@ enum Setting {
     Bytes(u64),
 }
 
+/// Limit of one unit. It remembers what has been applied, so that repeated calls run no programs.
 #[derive(Default)]
 pub(super) struct SizeLimit {
     setting: Setting,
     /// Reference counter: the limit is suspended while a clone from `suspend` exists.
     suspensions: Claim,
+    /// Time at which `maintain` last did its work.
     maintained: Option<Instant>,
 }
 
 impl SizeLimit {
-    /// Sets or removes the limit, unless it is suspended.
+    /// Sets the limit, or removes it if `bytes` is `None`. While the limit is suspended, it is removed in any
+    /// case. `live` is the path of the subvolume.
     pub(super) fn set(&mut self, live: &Path, bytes: Option<u64>) -> io::Result<()> {
         let wanted = match bytes {
             Some(bytes) if !self.is_suspended() => Setting::Bytes(bytes),
@@ -42,6 +45,7 @@ impl SizeLimit {
         if wanted == self.setting {
             return Ok(());
         }
+        // If a command below fails, the actual setting is unknown.
         self.forget();
         if let Setting::Bytes(bytes) = wanted {
             // The kernel counts the existing data in the background, so a failover does not wait for that.
@@ -78,15 +82,16 @@ impl SizeLimit {
         }
         self.maintained = Some(Instant::now());
         let groups = create_command("btrfs", &["qgroup", "show", "--raw"], &[live]).output()?;
-        // The kernel stops counting when it deletes a large snapshot.
+        // The kernel stops counting when it deletes a large snapshot, and only a rescan makes it count again.
         if String::from_utf8_lossy(&groups.stderr).contains("inconsistent") {
             // This fails if a scan is running already.
             let _ = run("btrfs", &["quota", "rescan"], &[live]);
         }
-        // Older kernels keep the empty group of each deleted snapshot.
+        // Older kernels keep the empty group of each deleted snapshot, so empty groups are destroyed. That of
+        // `live` has to stay, because it carries the limit.
         let live_group = format!("0/{}", run("btrfs", &["inspect-internal", "rootid"], &[live])?.trim());
         for line in String::from_utf8_lossy(&groups.stdout).lines() {
-            // A line begins with the group's id and its number of referenced bytes.
+            // A line begins with the group's id and its number of referenced bytes, such as `0/257 0`.
             if let [group, "0", ..] = line.split_whitespace().collect::<Vec<_>>()[..]
                 && group != live_group
             {

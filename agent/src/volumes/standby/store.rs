@@ -33,11 +33,13 @@ const IMAGE_FILE: &str = "btrfs.img";
 const MOUNT_DIR: &str = "mount";
 const LIVE: &str = "live";
 
-/// Discards would make holes.
+/// `nodiscard`, because the loop device would turn discards into holes in the file.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard";
-/// A received stream can create any file, so nothing here works as a link, a device or a program.
+/// Flags of the store's mount. Another node can create any file here through `btrfs receive`, so symbolic
+/// links, devices and programs are disabled.
 const RESTRICTIONS: MsFlags =
     MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW | libc::MS_NODEV | libc::MS_NOSUID | libc::MS_NOEXEC);
+/// Omitted argument of `mount`.
 pub(super) const NONE: Option<&str> = None;
 const PROGRAMS: [&str; 4] = ["btrfs", "mkfs.btrfs", "losetup", "mount"];
 /// Number of the inode at the root of each subvolume.
@@ -46,6 +48,7 @@ const SUBVOLUME_INODE: u64 = 256;
 /// prints only the latest transaction.
 const NO_TRANSACTION: &str = "999999999999999";
 
+/// Size of the file of a new store.
 const FIRST_SIZE: u64 = 256 << 20;
 /// Bounds of the headroom: the unallocated space that btrfs should have after the file has grown. Between
 /// these bounds, it is a quarter of the allocated space.
@@ -53,7 +56,7 @@ const MIN_HEADROOM: u64 = 1 << 30;
 const MAX_HEADROOM: u64 = 16 << 30;
 /// The file grows by multiples of this size.
 const STEP: u64 = 16 << 20;
-/// A tenth of the node's disk stays free, but at most this number of bytes.
+/// A tenth of the node's disk is kept free, but at most this number of bytes.
 const MAX_RESERVE: u64 = 1 << 30;
 
 /// `struct btrfs_ioctl_dev_info_args` of `linux/btrfs.h`.
@@ -61,6 +64,7 @@ const MAX_RESERVE: u64 = 1 << 30;
 struct DeviceInfo {
     id: u64,
     uuid: [u8; 16],
+    /// Bytes of the device that btrfs has allocated to chunks.
     assigned: u64,
     size: u64,
     rest: [u8; 4056],
@@ -68,8 +72,8 @@ struct DeviceInfo {
 
 const DEV_INFO: libc::Ioctl = libc::_IOWR::<DeviceInfo>(0x94, 30);
 
-/// Returns whether this node can keep stores. The device files also exist while the kernel has not loaded
-/// their modules.
+/// Returns whether this node can keep stores. The check also works before the modules for btrfs and loop
+/// devices are loaded, because their device files already exist then.
 pub(crate) fn is_supported() -> bool {
     let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
     is_writable("/dev/btrfs-control")
@@ -105,7 +109,7 @@ pub(super) fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns the bytes of a disk that copies may use. The containers need the rest.
+/// Returns the free bytes of the disk of `directory`, minus a reserve for the node's containers.
 pub(super) fn count_spare_bytes(directory: &Path) -> io::Result<u64> {
     let disk = statvfs(directory)?;
     let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE);
@@ -187,15 +191,17 @@ impl Store {
             Ok(mount.map(|mount| mount.source.into()))
         };
         if find_device()?.is_none() {
-            // The program reuses a loop device that still has the file, so two instances of btrfs never write
-            // to it.
+            // The program `mount` reuses a loop device that is still attached to the file, so two instances
+            // of btrfs never write to it.
             run("mount", &["-t", "btrfs", "-o", MOUNT_OPTIONS], &[&image, &root])?;
         }
         let found =
             find_device()?.ok_or_else(|| io::Error::other(format!("{} is not mounted", root.display())))?;
-        // Older versions of the program do not know all of these flags.
+        // Older versions of the program `mount` do not know all of these flags, so they are set with the
+        // system call.
         mount(NONE, &root, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | RESTRICTIONS, NONE)?;
-        // Where this fails, the data is only cached twice.
+        // Direct I/O keeps the data from being cached twice. That is only an optimization, so a failure is
+        // ignored.
         let _ = run("losetup", &["--direct-io=on"], &[&found]);
         *device = Some(found);
         Ok(())
@@ -223,13 +229,15 @@ impl Store {
         if_exists(fs::remove_file(self.directory.join(IMAGE_FILE))).map(drop)
     }
 
-    /// Sets or removes the size limit of `live`. A writer has to repeat this call regularly.
+    /// Sets or removes the size limit of `live`. The node that writes has to repeat this call regularly,
+    /// because it also repairs the quota groups.
     pub(super) fn set_limit(&self, bytes: Option<u64>) -> io::Result<()> {
         let mut limit = self.limit.lock();
         limit.set(&self.live(), bytes)?;
         limit.maintain(&self.live())
     }
 
+    /// Removes the size limit, and keeps `set_limit` from setting it while the result exists.
     pub(super) fn suspend_limit(&self) -> io::Result<Claim> {
         self.limit.lock().suspend(&self.live())
     }
@@ -239,7 +247,8 @@ impl Store {
         self.live().join(format!(".restore-{name}"))
     }
 
-    /// Deletes the data of an interrupted restore, which would count towards the limit.
+    /// Deletes the data of an interrupted restore, which would count towards the limit. A suspended limit
+    /// means that a restore is running, so nothing is deleted then.
     pub(super) fn delete_staged(&self, name: &str) -> io::Result<()> {
         let limit = self.limit.lock();
         if limit.is_suspended() { Ok(()) } else { delete(&self.locate_staged(name)) }
@@ -250,10 +259,13 @@ impl Store {
         run("btrfs", &["filesystem", "sync"], &[&self.root()]).map(drop)
     }
 
-    /// Enlarges the file system if it would be nearly full with `bytes` more. Fails only if these do not fit.
+    /// Makes room for `bytes` more. If less than half of the headroom would remain after them, the file
+    /// system grows to have the full headroom, as far as the node's disk allows. Fails for lack of space only
+    /// if `bytes` themselves do not fit.
     pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
         let device = self.device.lock();
         let Some(device) = device.as_deref() else { return Ok(()) };
+        // The file system has only one device, whose id is 1.
         let mut info = DeviceInfo { id: 1, uuid: [0; 16], assigned: 0, size: 0, rest: [0; 4056] };
         let root = File::open(self.root())?;
         // SAFETY: `info` has the layout that this command reads and writes.
@@ -265,14 +277,15 @@ impl Store {
         if free >= bytes.saturating_add(headroom / 2) {
             return Ok(());
         }
-        let step =
-            (bytes.saturating_add(headroom) - free).min(count_spare_bytes(&self.directory)?) / STEP * STEP;
-        if free + step < bytes {
+        let wanted = bytes.saturating_add(headroom) - free;
+        let possible = wanted.min(count_spare_bytes(&self.directory)?);
+        let growth = possible / STEP * STEP;
+        if free + growth < bytes {
             return Err(describe_full_disk(bytes));
         }
-        if step > 0 {
+        if growth > 0 {
             let image = File::options().write(true).open(self.directory.join(IMAGE_FILE))?;
-            fallocate(&image, FallocateFlags::empty(), info.size, step)?;
+            fallocate(&image, FallocateFlags::empty(), info.size, growth)?;
             image.sync_all()?;
             run("losetup", &["--set-capacity"], &[device])?;
             run("btrfs", &["filesystem", "resize", "max"], &[&self.root()])?;
@@ -312,7 +325,8 @@ impl Store {
         let name = format!("{:032x}", fastrand::u128(..));
         let path = self.locate_snapshot(&name);
         run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live(), &path])?;
-        // A snapshot does not include nested subvolumes; it has an empty directory in their place.
+        // A snapshot has only an empty directory in the place of a nested subvolume. The copy would lack that
+        // data, so this is an error.
         let nested = run("btrfs", &["subvolume", "list", "-o"], &[&self.live()])?;
         if let Some((_, inner)) = nested.lines().find_map(|line| line.split_once(" path live/")) {
             return Err(io::Error::other(format!(
@@ -327,7 +341,7 @@ impl Store {
         Ok(read_transaction(&self.live())? > transaction)
     }
 
-    /// Deletes everything beside `live` and one snapshot.
+    /// Deletes everything at the top of the file system, except for `live` and the given snapshot.
     pub(super) fn keep_only(&self, snapshot: Option<&str>) -> io::Result<()> {
         for entry in fs::read_dir(self.root())? {
             let entry = entry?;
@@ -357,22 +371,23 @@ impl Store {
     }
 }
 
-/// Returns the number of the last transaction that has changed a subvolume. The program first writes all
-/// cached changes.
+/// Returns the number of the last transaction that has changed a subvolume. `btrfs subvolume find-new` first
+/// commits all cached changes, and prints the number as its last word.
 fn read_transaction(subvolume: &Path) -> io::Result<u64> {
     let output = run("btrfs", &["subvolume", "find-new"], &[subvolume, Path::new(NO_TRANSACTION)])?;
     let number = output.split_whitespace().next_back().and_then(|word| word.parse().ok());
     number.ok_or_else(|| io::Error::other(format!("btrfs subvolume find-new has printed {output:?}")))
 }
 
+/// Creates the file with an empty btrfs. It gets its final name only when it is complete.
 fn create_image(image: &Path) -> io::Result<()> {
     if count_spare_bytes(wharf_files::parent(image))? < FIRST_SIZE {
         return Err(describe_full_disk(FIRST_SIZE));
     }
     let unfinished = image.with_extension("new");
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    // If the node's own disk has btrfs, each write would need new space there. Other file systems refuse the
-    // flag.
+    // If the node's own disk has btrfs, copy-on-write would need new space there for each write, so it is
+    // turned off. Other file systems refuse the flag.
     let _ = ioctl_setflags(&file, IFlags::NOCOW);
     fallocate(&file, FallocateFlags::empty(), 0, FIRST_SIZE)?;
     run("mkfs.btrfs", &["--quiet", "--nodiscard"], &[&unfinished])?;

@@ -1,13 +1,15 @@
-//! Checks a stream of `btrfs send` (version 1) before `btrfs receive` gets it. That program trusts its input:
-//! a path with `..` could rename the last complete copy, and a stream that ends early would look complete.
+//! Checks a stream of `btrfs send` (version 1) from another node before `btrfs receive` gets it. That program
+//! trusts its input: a path with `..` could rename the last complete copy, and a stream that ends early would
+//! look complete.
 //!
-//! A checked stream creates one subvolume with the announced name, and has only paths below it. The mount of
-//! the store follows no links and opens no devices, so these paths cannot lead elsewhere.
+//! A checked stream creates one subvolume with the announced name, and has only paths below it. The receiving
+//! file system is mounted with `nosymfollow` and `nodev` (`store.rs`), so these paths cannot lead elsewhere.
 
 use anyhow::{Context, Result, ensure};
 
 const STREAM_HEADER: &[u8] = b"btrfs-stream\0\x01\0\0\0";
-/// A command begins with the length of its attributes, its number and a checksum.
+/// A command begins with the length of its attributes (4 bytes), its number (2 bytes) and a checksum (4
+/// bytes).
 const COMMAND_HEADER_SIZE: usize = 10;
 const MAX_COMMAND_SIZE: usize = 64 << 10;
 
@@ -29,8 +31,10 @@ const LAST_ATTRIBUTE: u16 = 24;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Header,
+    /// The first command, which creates the subvolume.
     Subvolume,
     Files,
+    /// The command `END` has been read, so nothing may follow.
     End,
 }
 
@@ -58,6 +62,7 @@ impl<'a> StreamFilter<'a> {
         Ok(bytes)
     }
 
+    /// Fails unless the stream has had its command `END`.
     pub(super) fn finish(&self) -> Result<()> {
         ensure!(self.position == Position::End, "it is incomplete");
         Ok(())
@@ -92,7 +97,7 @@ impl<'a> StreamFilter<'a> {
             (SUBVOL | SNAPSHOT, PATH) => {
                 ensure!(value == self.snapshot.as_bytes(), "it has another snapshot than was announced");
             }
-            // The target of a symbolic link is only stored.
+            // The target of a symbolic link is only stored and never followed, so it may be any path.
             (SYMLINK, PATH_LINK) => {}
             (_, PATH | PATH_TO | PATH_LINK | CLONE_PATH) => {
                 ensure!(is_inner_path(value), "a path of command {command} leaves the snapshot");
@@ -103,7 +108,8 @@ impl<'a> StreamFilter<'a> {
     }
 }
 
-/// Removes the first attribute from `bytes`, and returns its number and its value.
+/// Removes the first attribute from `bytes`, and returns its number and its value. An attribute consists of
+/// its number (2 bytes), its length (2 bytes) and its value. Returns `None` if it is truncated or unknown.
 fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
     let (header, rest) = bytes.split_first_chunk::<4>()?;
     let number = u16::from_le_bytes([header[0], header[1]]);
@@ -112,7 +118,8 @@ fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
     (1..=LAST_ATTRIBUTE).contains(&number).then_some((number, value))
 }
 
-/// The empty path is the snapshot itself. A zero byte would end the path early for a C program.
+/// Returns whether a path stays within the snapshot. The empty path is the snapshot itself. Zero bytes are
+/// refused, because a C program would end the path there.
 fn is_inner_path(path: &[u8]) -> bool {
     !path.starts_with(b"/")
         && !path.contains(&0)

@@ -1,14 +1,17 @@
 //! State of this node in one *unit*: a group of volumes that is replicated from a writer node to a standby
 //! node.
 //!
-//! * `Record` is durable. It contains the leader's latest *order* (epoch, writer, standby and phase), and the
-//!   last replicated btrfs snapshot. A change takes effect only after it is on the disk.
+//! * `Record` is durable. It contains the name of the last replicated btrfs snapshot, and the leader's latest
+//!   *order*: writer, standby, *epoch* (which rises when a role changes), and the phase of a change of roles.
+//!   A change takes effect only after it is on the disk.
 //! * `Status` is in memory: mounts and errors, which go into the reports to the leader.
 //! * The *lease* prevents two writers. It is a deadline in a file, which the shims of the unit's tasks
 //!   enforce by killing their containers. The leader or the standby renews it. It is unlimited until the
 //!   first round (snapshot transfer) of an epoch ends, because the standby cannot take over without a copy.
 //!
-//! The rules for the deadline are in `wharf_cluster::standby::Member`.
+//! The rules for the deadline are in `wharf_cluster::standby::Member`. Its times are on the clock that starts
+//! with the machine (`read_clock`). The *store* is the btrfs that has the volumes' data, in its subvolume
+//! `live`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -38,13 +41,15 @@ use crate::tasks::task::now_millis;
 const RECORD_FILE: &str = "record.json";
 /// Minimum remaining time of the lease for a task to start.
 const MIN_LEASE: Duration = Duration::from_secs(3);
-/// Age that a copy gets if the clock has been set back since.
+/// Age that is assumed for a copy whose stored time lies in the future, because the wall clock has been set
+/// back.
 const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 86_400);
 
 /// Durable state of this node in a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
+    /// The latest order, and this node's state in the fencing protocol.
     pub(super) member: Member,
     /// Volumes of the last order.
     pub(super) volumes: Vec<String>,
@@ -64,14 +69,18 @@ pub(super) struct Record {
     pub(super) written_epoch: u64,
     /// True from the promotion of this node until `live` has the data of `copy`.
     pub(super) awaits_promotion: bool,
-    /// Present if this node has no role in the unit any more.
+    /// Present if this node has no role in the unit any more. It is the leader's verdict on what to do with
+    /// `copy`.
     pub(super) leftover: Option<Leftover>,
-    /// Times of the copy and of the last contact with the writer. They outlive a reboot.
+    /// On a standby, the wall-clock time up to which `copy` has all writes.
     pub(super) copied_at: Option<Timestamp>,
+    /// On a standby, the wall-clock time of the last contact with the writer.
     pub(super) contacted_at: Option<Timestamp>,
 }
 
 impl Record {
+    /// Returns whether this node is the writer. The order alone does not tell, because a node keeps its last
+    /// order after it has lost its role.
     pub(super) fn is_active_writer(&self) -> bool {
         self.member.is_writer() && self.leftover.is_none()
     }
@@ -80,6 +89,7 @@ impl Record {
 /// State that is not stored. A restarted agent rebuilds it.
 #[derive(Default)]
 pub(super) struct Status {
+    /// On a standby, the age of its copy and the time of the last contact with the writer.
     pub(super) observations: Observations,
     /// Volumes whose data in the store is mounted.
     pub(super) bound: BTreeSet<String>,
@@ -90,15 +100,17 @@ pub(super) struct Status {
     pub(super) can_receive: bool,
     /// Tasks that the leader has to stop before the node can continue.
     pub(super) blocking_tasks: Vec<TaskId>,
-    /// Failure of the work on the disk, and of the last round. Each is empty after a success.
+    /// Failure of the last work on the disk; empty after a success.
     pub(super) error: String,
+    /// Failure of the last round; empty after a success.
     pub(super) round_error: String,
 }
 
 /// File with the deadline that shims enforce.
 struct LeaseFile {
     path: PathBuf,
-    /// Latest time at which a granted request was sent.
+    /// Deadline
+    /// Time from which the lease counts: when the latest renewal request that succeeded was sent.
     granted: Option<Duration>,
     /// Deadline that this agent has last written to the file.
     written: Option<Duration>,
@@ -137,21 +149,26 @@ impl Unit {
             return Ok(None);
         };
         let record: Record = serde_json::from_slice(&bytes)?;
-        let now = read_clock();
-        let find_age = |time: Timestamp| now_millis().checked_sub(time.0).map(Duration::from_millis);
+        let uptime = read_clock();
+        // If the wall clock has been set back, the ages are unknown. The copy then counts as very old and the
+        // contact as recent, which gives the largest estimate of the writes that a failover would lose.
+        let find_age = |time: Timestamp| now().0.checked_sub(time.0).map(Duration::from_millis);
         let observations = &mut unit.status.get_mut().observations;
         if let Some(time) = record.copied_at {
-            observations.note_copy(now, find_age(time).unwrap_or(UNKNOWN_AGE));
+            observations.note_copy(uptime, find_age(time).unwrap_or(UNKNOWN_AGE));
         }
         if let Some(time) = record.contacted_at {
-            observations.note_contact(now, find_age(time).unwrap_or_default());
+            observations.note_contact(uptime, find_age(time).unwrap_or_default());
         }
-        // Recover the time of the last grant from the file. An unlimited deadline counts as granted now: no
-        // round can have been completed under it, so no takeover can have begun.
+        // Recover the time of the last renewal from the deadline in the lease file.
         let lease = unit.lease.get_mut();
-        lease.granted = read_deadline(&lease.path).and_then(|deadline| {
-            if deadline == Duration::MAX { Some(now) } else { deadline.checked_sub(LEASE) }
-        });
+        lease.granted = match read_deadline(&lease.path) {
+            // No round can have been completed under an unlimited deadline, so the standby cannot have begun
+            // to take over. It is therefore safe to count the lease from now.
+            Some(Duration::MAX) => Some(uptime),
+            Some(deadline) => deadline.checked_sub(LEASE),
+            None => None,
+        };
         unit.record.send_replace(Arc::new(record));
         Ok(Some(unit))
     }
@@ -164,7 +181,8 @@ impl Unit {
         self.record.subscribe()
     }
 
-    /// Changes the record. The change has an effect only once it is durable.
+    /// Changes the record, and updates the lease file to match. The change has an effect only once it is
+    /// durable.
     pub(super) async fn change<T>(&self, edit: impl FnOnce(&mut Record) -> T) -> Result<T> {
         let is_removed = self.is_removed.lock().await;
         ensure!(!*is_removed, "the node has just deleted its copy");
@@ -188,18 +206,21 @@ impl Unit {
         Ok(result)
     }
 
-    /// Writes the deadline that follows from the record. `granted` is the time at which a granted request was
-    /// sent.
+    /// Writes the deadline that follows from the record to the lease file. After a renewal, `granted` is the
+    /// time at which its request was sent. With `None`, the lease is not extended.
     pub(super) fn update_lease(&self, granted: Option<Duration>) -> Result<()> {
         let mut lease = self.lease.lock();
         let record = self.read();
+        // Renewals can arrive out of order, so the latest time wins. `None` is less than any time.
         lease.granted = lease.granted.max(granted);
         let keeps_all_volumes =
             record.member.is_writer() && record.volumes.iter().all(|name| record.own.contains(name));
         let deadline = match record.leftover {
             None => record.member.find_deadline(lease.granted),
-            // The unit has ended, and its volumes become plain ones.
+            // The unit has ended, and its volumes stay on this node without a standby. No other node has
+            // them, so their tasks need no lease.
             Some(_) if keeps_all_volumes => Duration::MAX,
+            // This node was not the writer, or another node has a volume now, so no task may run here.
             Some(_) => Duration::ZERO,
         };
         if lease.written != Some(deadline) {
@@ -216,6 +237,8 @@ impl Unit {
     pub(super) async fn require_lease(&self, epoch: u64) -> Result<()> {
         let now = read_clock();
         let record = self.read();
+        // The lease has been unlimited so far, and may never have been renewed. It is counted from now, or
+        // the change below would end it at once.
         if !record.member.needs_lease() && record.member.order().epoch == epoch {
             self.update_lease(Some(now))?;
         }
@@ -223,13 +246,18 @@ impl Unit {
         Ok(())
     }
 
-    /// Returns the file with the lease, if a task may start with a volume of this unit.
+    /// Checks that a task may start with a volume of this unit, and returns the lease file that its shim has
+    /// to enforce. The task has to wait:
+    ///
+    /// * during a handover, in which the writer sends its last round and swaps roles with the standby;
+    /// * until the volume is mounted;
+    /// * unless the lease lasts for more than `MIN_LEASE`.
     pub(super) fn admit(&self, name: &str) -> Result<PathBuf> {
         let record = self.read();
-        ensure!(
-            record.leftover.is_some() || record.member.order().phase != StandbyPhase::Handover,
-            "it is being handed over to its standby"
-        );
+        // The order of a node that has lost its role is outdated, so its phase does not count.
+        let is_in_handover =
+            record.leftover.is_none() && record.member.order().phase == StandbyPhase::Handover;
+        ensure!(!is_in_handover, "it is being handed over to its standby");
         let status = self.status.lock();
         if !status.bound.contains(name) {
             bail!(
@@ -250,8 +278,9 @@ impl Unit {
     pub(super) fn find_limit(&self) -> Option<u64> {
         let status = self.status.lock();
         let record = self.read();
-        let mut names =
-            record.volumes.iter().chain(status.bound.iter().filter(|name| !record.volumes.contains(name)));
+        // Volumes that have left the unit still take space in the store until they have been moved out.
+        let leaving = status.bound.iter().filter(|name| !record.volumes.contains(name));
+        let mut names = record.volumes.iter().chain(leaving);
         names.try_fold(0, |sum: u64, name| sum.checked_add(*record.size_limits.get(name)?))
     }
 
@@ -274,6 +303,7 @@ impl Unit {
         *stored_error = error;
     }
 
+    /// Returns the unit's report for the leader.
     pub(super) fn create_report(&self) -> StandbyReport {
         let mut status = self.status.lock();
         let record = self.read();
