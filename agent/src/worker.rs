@@ -184,22 +184,25 @@ pub struct AssignmentChange {
 /// Runs the node's tasks.
 pub struct Worker {
     components: Components,
+    /// Position of the current assignment in the controllers' sequence of changes.
     generation: Mutex<Generation>,
     tasks: Mutex<BTreeMap<TaskId, TaskEntry>>,
     ended_logs: EndedLogs,
     removed_logs: RemovedLogs,
     /// Volumes on this node, also empty ones.
     volumes: VolumeInventory,
-    /// Tasks that use the volumes.
+    /// Tasks that use each volume.
     volume_users: Arc<VolumeUsers>,
     volume_sizes: VolumeSizes,
+    /// Writable bind mounts of Compose projects' files, which are stored as volumes.
     project_directories: Arc<ProjectDirectories>,
     plugin_volumes: PluginVolumes,
     csi_volumes: CsiVolumes,
+    /// Volumes that are replicated to or from a second node.
     standbys: Arc<Standbys>,
     /// Tasks that are paused while their volumes are copied.
     copy_pauses: PauseCounts,
-    /// Tasks that are being saved or restored.
+    /// Tasks whose memory is being saved or restored, for a live migration or a checkpoint.
     moving_tasks: Mutex<BTreeSet<TaskId>>,
     /// Tasks in which `exec` commands of users may be running.
     entered_tasks: Mutex<BTreeSet<TaskId>>,
@@ -216,7 +219,7 @@ pub struct Worker {
     start_permits: Arc<Semaphore>,
     /// Limits the number of clean-ups separately, so that they never delay the start of tasks.
     cleanup_permits: Semaphore,
-    /// Set while the machine shuts down: tasks whose containers must not stop yet.
+    /// `None` until the machine shuts down; then the tasks whose containers must not stop yet.
     stop_later: watch::Sender<Option<BTreeSet<TaskId>>>,
     /// Session with the leading controller.
     session: watch::Sender<SessionStatus>,
@@ -234,8 +237,8 @@ impl Worker {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let tasks = recover::recover(&components).await?;
         let generation = components.store.generation()?;
-        // This directory is in memory. It exists if an agent has had an assignment since the start of the
-        // machine.
+        // `tasks_dir` is in memory, and `confirm_assignment` creates it. So it exists if an agent has
+        // received an assignment since the machine started. Without tasks, there is nothing to confirm.
         let is_confirmed = tasks.is_empty() || components.node_config.tasks_dir.exists();
         let NodeConfig { plugin_dirs, volumes_dir, .. } = &components.node_config;
         let is_active = |id| {
@@ -243,6 +246,7 @@ impl Worker {
                 && components.reports.get(id).is_none_or(|status| !status.state.is_final())
         };
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
+        // Like `leases` below, this directory is beside `tasks_dir`, so a restart of the machine empties it.
         let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
         // The logs of all tasks have the same parent directory, so any id finds it.
         let any_log = components.runtime.log_dir("0");
@@ -256,7 +260,7 @@ impl Worker {
             project_directories: Arc::default(),
             copy_pauses: PauseCounts::default(),
             moving_tasks: Mutex::default(),
-            // Commands outlive an agent.
+            // Commands outlive an agent, so any recovered task may have some.
             entered_tasks: Mutex::new(tasks.keys().copied().collect()),
             volumes: VolumeInventory::new(&components.node_config.volumes_dir),
             volume_users: Arc::new(VolumeUsers::new(&components.node_config.volumes_dir)),
@@ -280,6 +284,7 @@ impl Worker {
                 worker.retain_log(id, status.at).await;
             }
         }
+        // Clean up after the work that the end of the previous agent has interrupted.
         storage::named_volumes::mark_incomplete_removed(&worker.components.node_config.volumes_dir);
         worker.delete_removed_volumes();
         worker.resume_after_interrupted_copies().await;
@@ -314,44 +319,57 @@ impl Worker {
             removed.extend(self.tasks.lock().keys().filter(|id| !assigned.contains_key(id)));
         }
         let removed: Vec<TaskId> = removed.into_iter().collect();
-        // This comes first, because the stored assignment is the only other place with the names of these
-        // tasks.
+        // The logs of removed tasks are kept under the tasks' names. These names are only in the assignment,
+        // so they are recorded before the assignment changes.
         self.record_removals(&removed).await;
         for (id, _) in &records {
             self.forget_removal(*id).await;
         }
         self.components.store.assign(&change.generation, &records, &removed);
-        // A container starts only if its task is stored, so that a restarted agent knows it. While the disk
-        // rejects writes, new tasks are rejected, and changes of known tasks are applied. The store repeats
-        // the write later.
+        // If the disk rejects the write, the store repeats it later.
         let write_error = self.components.store.flush().await.err().map(|error| error.to_string());
-        {
-            let mut tasks = self.tasks.lock();
-            for (id, mut task) in assigned {
-                // The state of a rejected task prevents its start.
-                if let Some(reason) = &write_error
-                    && !tasks.contains_key(&id)
-                {
-                    self.reject(id, reason);
-                }
-                let entry = tasks
-                    .entry(id)
-                    .or_insert_with(|| TaskEntry::for_new_task(self.status(id).map(|status| status.state)));
-                // The desired state only moves forward, also if a controller sends an earlier state.
-                let current = entry.assignment.borrow().desired();
-                task.desired = current.map_or(task.desired, |current| current.max(task.desired));
-                entry.assignment.send_replace(Assignment(Some(Arc::new(task))));
-            }
-            for entry in removed.iter().filter_map(|id| tasks.get(id)) {
-                entry.assignment.send_replace(Assignment(None));
-            }
-        }
+        self.forward_to_runners(assigned, &removed, write_error.as_deref());
         *self.generation.lock() = change.generation;
         self.remove_unused_secrets();
         self.confirm_assignment();
         self.start_idle_tasks();
         self.task_changed.notify_waiters();
         Ok(())
+    }
+
+    /// Passes new and changed assignments to the tasks' runners, and unassigns the `removed` tasks.
+    ///
+    /// `write_error` is set if the assignment could not be stored. A container may start only if its task is
+    /// stored, so that a restarted agent knows it. So new tasks are then rejected, while changes of known
+    /// tasks still apply.
+    fn forward_to_runners(
+        &self,
+        assigned: BTreeMap<TaskId, TaskAssignment>,
+        removed: &[TaskId],
+        write_error: Option<&str>,
+    ) {
+        let mut tasks = self.tasks.lock();
+        for (id, mut task) in assigned {
+            if let Some(reason) = write_error
+                && !tasks.contains_key(&id)
+            {
+                self.reject(id, reason);
+            }
+            // The entry of a rejected task begins with that final state, so the task never starts.
+            let entry = tasks
+                .entry(id)
+                .or_insert_with(|| TaskEntry::for_new_task(self.status(id).map(|status| status.state)));
+            // The desired state only moves forward (ready, running, shutdown, remove), even if a controller
+            // sends an earlier state.
+            let previous_desired = entry.assignment.borrow().desired();
+            if let Some(previous_desired) = previous_desired {
+                task.desired = previous_desired.max(task.desired);
+            }
+            entry.assignment.send_replace(Assignment(Some(Arc::new(task))));
+        }
+        for entry in removed.iter().filter_map(|id| tasks.get(id)) {
+            entry.assignment.send_replace(Assignment(None));
+        }
     }
 
     /// Rejects a new task before anything is created for it.
@@ -371,7 +389,7 @@ impl Worker {
         self.components.network.apply_update(update).await
     }
 
-    /// Returns the ports that programs of the node keep, as [`Network::watch_taken_ports`] does.
+    /// Returns the ports that other programs of the node occupy; see [`Network::watch_taken_ports`].
     pub(crate) fn watch_taken_ports(&self) -> Option<watch::Receiver<BTreeSet<NodePort>>> {
         self.components.network.watch_taken_ports()
     }
@@ -382,7 +400,8 @@ impl Worker {
         self.task_changed.notify_waiters();
     }
 
-    /// Removes secrets, configs and files of projects that no assigned task uses.
+    /// Removes the secrets, configs and files of Compose projects that no task needs which is to be prepared
+    /// or to run.
     fn remove_unused_secrets(&self) {
         let assigned = self.assignments();
         let active = assigned.iter().filter(|task| task.desired <= DesiredState::Running);
@@ -395,10 +414,15 @@ impl Worker {
     /// Starts a runner for every idle task that has something to do.
     fn start_idle_tasks(self: &Arc<Self>) {
         let mut tasks = self.tasks.lock();
-        let idle = || tasks.iter().filter_map(|(id, entry)| Some((id, entry, entry.idle.as_ref()?)));
-        let assigned =
-            idle().filter_map(|(id, entry, _)| Some((*id, entry.assignment.borrow().desired()?))).collect();
-        let observed = idle().map(|(id, _, idle)| (*id, idle.observed)).collect();
+        let mut assigned = BTreeMap::new();
+        let mut observed = BTreeMap::new();
+        for (id, entry) in tasks.iter() {
+            let Some(idle) = &entry.idle else { continue };
+            if let Some(desired) = entry.assignment.borrow().desired() {
+                assigned.insert(*id, desired);
+            }
+            observed.insert(*id, idle.observed);
+        }
         for (id, step) in next_steps(&assigned, &observed) {
             if step == Step::Wait {
                 continue;
@@ -418,6 +442,7 @@ impl Worker {
         self.change_pause(task, paused).await
     }
 
+    /// Pauses or resumes a container, even while it is being saved, and notifies its runner.
     async fn change_pause(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
         self.components.runtime.set_paused(&task.to_string(), paused).await?;
         if let Some(entry) = self.tasks.lock().get(&task) {

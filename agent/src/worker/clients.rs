@@ -61,7 +61,8 @@ impl Worker {
         self.tasks.lock().get(&task).is_some_and(|entry| !entry.clients.waiting.is_empty())
     }
 
-    /// Takes the waiting clients. If there are none, later clients attach to the running program.
+    /// Takes the clients that wait for a program which has started. If there are none, marks the program as
+    /// running under the same lock, so that no later client waits in vain.
     fn take_waiting_clients(&self, task: TaskId) -> Vec<WaitingClient> {
         let mut tasks = self.tasks.lock();
         let Some(entry) = tasks.get_mut(&task) else { return Vec::new() };
@@ -70,8 +71,8 @@ impl Worker {
         waiting
     }
 
-    /// Attaches the waiting clients to a program that has just started. Its output waits for them if
-    /// [`Self::has_waiting_clients`] was true before the start.
+    /// Attaches the waiting clients to a program that has just started. If [`Self::has_waiting_clients`] was
+    /// true before the start, the shim holds back the program's output until they are attached.
     pub(super) async fn connect_clients(&self, task: TaskId) {
         // Clients that register while others are being attached follow in the next round.
         loop {
@@ -100,7 +101,7 @@ impl Worker {
         }
     }
 
-    /// Lets new clients wait for the next start, because the program has exited.
+    /// Records that the program has exited, so that new clients wait for the next start.
     pub(super) fn close_clients(&self, task: TaskId) {
         if let Some(entry) = self.tasks.lock().get_mut(&task) {
             entry.clients.is_running = false;

@@ -6,6 +6,9 @@
 //!   assignment by sending it.
 //! * If the controllers have been missing for a long time, the node restarts ended tasks by itself, unless a
 //!   controller has refused the node.
+//!
+//! When a node is drained, the controllers *release* each task: they tell the agent that no new connections
+//! are sent to it, so it may stop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,9 +46,10 @@ impl SessionStatus {
 impl Worker {
     /// Records that a session with a controller has started or ended.
     pub fn set_connected(&self, is_connected: bool) {
-        // This comes first: runners that wait for the reports then check whether there is a session.
+        // The session is updated before the reports. `Reports::set_connected` wakes runners, which then check
+        // whether there is a session.
         self.session.send_if_modified(|session| {
-            // Attempts that fail change nothing.
+            // A failed attempt to connect must not reset `since` or `is_refused`.
             let is_new = session.is_connected != is_connected;
             if is_new {
                 *session = SessionStatus { is_connected, ..SessionStatus::new() };
@@ -66,6 +70,7 @@ impl Worker {
     /// replaces them.
     pub(crate) async fn stop_service_tasks(self: &Arc<Self>) -> anyhow::Result<()> {
         let assigned = self.assignments();
+        // Only standalone containers have a `lifecycle`.
         let active = assigned
             .iter()
             .filter(|task| task.desired <= DesiredState::Running && task.lifecycle().is_none());
@@ -76,7 +81,7 @@ impl Worker {
         let records = self.components.store.tasks()?.into_iter().filter(|record| ids.contains(&record.id));
         let stop = |record: AssignedTask| AssignedTask {
             desired: DesiredState::Shutdown.keyword().to_owned(),
-            // No leader is going to release the task.
+            // No leader is going to release the task, so its stop must not wait for that.
             awaits_release: false,
             release_timeout: 0,
             ..record
@@ -97,16 +102,17 @@ impl Worker {
         let _ = self.session.subscribe().wait_for(|session| session.is_connected).await;
     }
 
-    /// Returns whether this node may start ended tasks again when no controller answers. After a restart of
-    /// the machine, they may have been replaced on other nodes.
+    /// Returns whether this node may start ended tasks again when no controller answers. It may not while its
+    /// machine shuts down, nor if the tasks may have been replaced on other nodes: while the assignment is
+    /// unconfirmed, or after a controller has refused the node.
     pub(super) fn may_restart_tasks(&self) -> bool {
         *self.is_assignment_confirmed.borrow()
             && !self.session.borrow().is_refused
             && !self.is_shutting_down()
     }
 
-    /// Waits until there has been no session for so long that the cluster seems to have no leader. An agent
-    /// finds a new leader much faster.
+    /// Waits until `controller_timeout` has passed since the last session ended. That is much longer than an
+    /// agent needs to find a new leader. The caller has to stop waiting if a session begins.
     pub(super) async fn wait_until_controllers_are_missing(&self) {
         let since = self.session.borrow().since;
         sleep_until(since + self.components.node_config.controller_timeout).await;
@@ -121,7 +127,8 @@ impl Worker {
         });
     }
 
-    /// Waits until there are no controllers that ask each task to stop when the machine shuts down.
+    /// Waits until no controller is going to ask the tasks to stop during a shutdown of the machine: there is
+    /// no session, or its controller does not drain such nodes.
     pub(super) async fn wait_until_not_releasing(&self) {
         let is_releasing = |session: &SessionStatus| session.is_connected && session.releases_tasks;
         // This cannot fail, because the sender lives as long as the worker.
@@ -131,7 +138,8 @@ impl Worker {
     /// Records that a controller has sent the assignment since the start of the machine.
     pub(super) fn confirm_assignment(&self) {
         let tasks_dir = &self.components.node_config.tasks_dir;
-        // The next agent process recognizes by this directory that it need not wait.
+        // This directory is in memory. If the agent restarts without the machine, `Worker::start` finds it,
+        // and takes the assignment as confirmed.
         if let Err(error) = std::fs::create_dir_all(tasks_dir) {
             tracing::warn!(directory = %tasks_dir.display(), %error, "cannot create a directory");
         }
@@ -148,7 +156,7 @@ impl Runner {
     ///   assignment. A standalone container does not wait, because no other node replaces it.
     pub(super) async fn wait_for_confirmation(&mut self, step: Step) -> bool {
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
-        // The container may run on its new node already.
+        // During a live migration, the container may already run on the other node.
         let is_moving = self.assignment.borrow().0.as_ref().is_some_and(|task| task.moving.is_some());
         if starts_something && is_moving {
             // This cannot fail, because the sender lives as long as the task's entry.

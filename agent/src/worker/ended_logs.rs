@@ -23,7 +23,9 @@ impl EndedLogs {
         }
         let mut too_many = Vec::new();
         while logs.len() > MAX_LOGS {
-            too_many.extend(logs.pop_first().map(|(_, task)| task));
+            if let Some((_, oldest)) = logs.pop_first() {
+                too_many.push(oldest);
+            }
         }
         too_many
     }

@@ -39,12 +39,12 @@ pub(super) struct TaskEntry {
     /// Slot of the task. Present while a process of the task that writes to volumes may be running: no other
     /// task of the slot may start then.
     pub(super) writer: Option<SlotWriter>,
-    /// Present while the task has no runner.
+    /// Present while the task has no runner. `runner::start_if_idle` takes it.
     pub(super) idle: Option<IdleTask>,
     /// Requests of users to a standalone container.
     pub(super) requests: mpsc::UnboundedSender<ContainerRequest>,
     /// Options of the last request to stop the program of a standalone container. They also apply to a stop
-    /// that has begun, so that a user can shorten it.
+    /// that is in progress, so that a user can shorten its grace period.
     pub(super) stop_options: watch::Sender<StopOptions>,
     /// Clients of a standalone container.
     pub(super) clients: Clients,
@@ -94,10 +94,12 @@ impl TaskEntry {
 
 /// A task without a runner.
 pub(super) struct IdleTask {
+    /// What exists of the task on this node.
     pub(super) observed: Observed,
     /// Container of the task, if it is running.
     pub(super) started: Option<Started>,
     /// Set if no earlier agent knew the task, so that its program has certainly not run.
     pub(super) is_new: bool,
+    /// Receiving end of `TaskEntry::requests`.
     pub(super) requests: mpsc::UnboundedReceiver<ContainerRequest>,
 }

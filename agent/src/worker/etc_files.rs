@@ -12,8 +12,8 @@ use crate::spec;
 use crate::tasks::task::TaskAssignment;
 
 impl Worker {
-    /// Writes the files. `extra_hosts` are other names and their addresses. `attached` is the container's
-    /// connection to networks, if it has one.
+    /// Writes the three files to `directory`. `extra_hosts` are further names for the hosts file, each with
+    /// its address. `attached` has the container's addresses, if it is attached to networks.
     pub(super) fn write_etc_files(
         &self,
         directory: &Path,
@@ -24,12 +24,11 @@ impl Worker {
     ) -> Result<(), FsError> {
         let node_config = &self.components.node_config;
         let hostname = choose_hostname(task, spec);
-        // If the node lacks one of these files, it defines no names.
+        // A file that the node lacks counts as empty.
         let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-        // Whether the container has its own network namespace.
-        let own_network = spec.network_mode != NetworkMode::Host;
-        let gateway: Option<Ipv4Addr> = own_network.then(|| self.components.network.gateway());
-        let hosts = if own_network {
+        let has_own_network_namespace = spec.network_mode != NetworkMode::Host;
+        let gateway: Option<Ipv4Addr> = has_own_network_namespace.then(|| self.components.network.gateway());
+        let hosts = if has_own_network_namespace {
             let address = attached.map(|attached| attached.address);
             spec::create_hosts_file(address, gateway, &hostname, spec.domainname.as_deref(), extra_hosts)
         } else {
@@ -41,7 +40,7 @@ impl Worker {
             Some(server) if attached.is_some() => {
                 spec::create_network_resolv_conf(&node_resolv_conf, server, &spec.dns)
             }
-            _ => spec::adapt_resolv_conf(&node_resolv_conf, own_network, &spec.dns),
+            _ => spec::adapt_resolv_conf(&node_resolv_conf, has_own_network_namespace, &spec.dns),
         };
         std::fs::create_dir_all(directory).map_err(|error| FsError::new("create", directory, error))?;
         for (name, text) in [
@@ -58,8 +57,9 @@ impl Worker {
 
 /// Returns the host name of a task's container.
 pub(super) fn choose_hostname(task: &TaskAssignment, spec: &ContainerSpec) -> String {
-    let own = spec::choose_hostname(spec.hostname.as_deref(), &task.name);
-    if spec.isolation.host_uts { read_node_hostname().unwrap_or(own) } else { own }
+    let own_name = spec::choose_hostname(spec.hostname.as_deref(), &task.name);
+    // A container in the node's UTS namespace (`uts: host`) has the node's host name.
+    if spec.isolation.host_uts { read_node_hostname().unwrap_or(own_name) } else { own_name }
 }
 
 fn read_node_hostname() -> Option<String> {

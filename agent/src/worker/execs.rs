@@ -1,5 +1,8 @@
-//! Commands that users run in containers (`docker exec`). Later requests refer to them, for example to resize
-//! their terminal. They end when their owner loses access.
+//! Keeps track of the commands that users run in containers (`docker exec`), for two purposes:
+//!
+//! * Later requests refer to a command by its id, for example to resize its terminal.
+//! * A command has to end when its *owner*, the account that has started it, loses access. So the agent can
+//!   list the owners of all running commands.
 
 use std::sync::Arc;
 

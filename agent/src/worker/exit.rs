@@ -30,6 +30,7 @@ pub(super) fn describe_exit(exit: &Exit, stop: Option<&StopRequest>) -> String {
         return format!("killed after {}: it did not stop", format_seconds(time));
     }
     // `oom_killed` is also set if the kernel has killed another process of the container, perhaps long ago.
+    // So it explains the end only together with the exit code of SIGKILL.
     if exit.oom_killed && code == KILLED_CODE {
         return format!("out of memory: killed by the kernel (exit code {code})");
     }
@@ -44,7 +45,7 @@ pub(super) fn describe_exit(exit: &Exit, stop: Option<&StopRequest>) -> String {
     description
 }
 
-/// Formats a time in seconds, with one decimal if it is not a whole number.
+/// Formats a time in seconds, rounded to one decimal: `10 s`, `2.5 s`.
 fn format_seconds(time: Duration) -> String {
     let tenths = (time.as_millis() + 50) / 100;
     match tenths % 10 {

@@ -1,9 +1,9 @@
 //! Starts the program of an ended task again while no controller answers. [`crate::tasks::local_restart`]
 //! applies the restart policy.
 //!
-//! The end of the task is not reported meanwhile, so that the controllers never see a task that goes back
-//! from an end. If one of them answers before the program runs again, the end is reported, and the
-//! controllers decide.
+//! The controllers must never see a task that leaves a final state. So the report of the task's end is held
+//! back during the restart. If a controller answers before the program runs again, the restart is given up,
+//! the end is reported, and the controllers decide.
 
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{DesiredState, TaskState};
@@ -20,30 +20,35 @@ impl Runner {
     /// the assignment has changed. Returns false if only the controllers can replace the task.
     pub(super) async fn restart_without_controllers(&mut self) -> bool {
         let Some(task) = self.assignment.borrow().0.clone() else { return false };
-        let Some((status, start)) = self.find_local_start(&task) else { return false };
+        let Some((status, start_at)) = self.find_local_start(&task) else { return false };
         let worker = self.worker.clone();
         if worker.is_connected() {
-            // If the session ends before the controllers have stored the end, they may not know of it.
+            // `wait_until_stored` returns in two cases. If the controllers have stored the task's end, they
+            // replace the task. If the session has ended first, they may not know of the end, so the runner
+            // tries again.
             let reports = worker.reports();
             tokio::select! {
                 () = reports.wait_until_stored(self.id) => return !worker.is_connected(),
                 _ = self.assignment.changed() => return true,
             }
         }
+        // Wait for the timeout of the controllers, and then for the delay of the restart policy.
         tokio::select! {
             () = worker.wait_until_connected() => return true,
             () = worker.wait_for_shutdown() => return false,
             _ = self.assignment.changed() => return true,
             () = async {
                 worker.wait_until_controllers_are_missing().await;
-                tokio::time::sleep(start.duration_since(now())).await;
+                tokio::time::sleep(start_at.duration_since(now())).await;
             } => {}
         }
-        // A controller that has received the end may have created a successor. With local volumes only, that
-        // is safe: a successor that uses them is on this node, which never runs both at the same time.
-        // Volumes on other machines could get two writers.
+        // A controller that has received the end without acknowledging it may have created a successor. With
+        // local volumes only, a restart is still safe: a successor that uses them is on this node, which
+        // never runs both tasks at the same time. Volumes on other machines could get two writers, so
+        // `hold_back` refuses then.
         let has_only_local_data = task.volume_options.is_empty() && task.plugin_volumes.is_empty();
         if !worker.may_restart_tasks() || !worker.reports().hold_back(self.id, has_only_local_data) {
+            // The restart is refused. The runner only has something new to decide if a session has begun.
             return worker.is_connected();
         }
         tracing::info!(task = %self.id, name = task.name, "no controller answers: starting an ended task again");
@@ -53,6 +58,7 @@ impl Runner {
         self.started = None;
         self.failure = None;
         self.end_message.clear();
+        // From this state, the next steps prepare and start the task.
         self.observed = Observed { state: Some(TaskState::Accepted), ..Observed::EMPTY };
         true
     }
@@ -65,11 +71,12 @@ impl Runner {
             return None;
         }
         let status = self.worker.status(self.id)?;
-        let run_time =
-            self.exit.as_ref().and_then(|exit| exit.finished_at.duration_since(exit.started_at).ok());
-        let run_time = run_time.unwrap_or_default();
-        let start = self.local_restarts.find_next_start(policy, status.state, status.at, run_time)?;
-        self.worker.may_restart_tasks().then_some((status, start))
+        let run_time = match &self.exit {
+            Some(exit) => exit.finished_at.duration_since(exit.started_at).unwrap_or_default(),
+            None => std::time::Duration::ZERO,
+        };
+        let start_at = self.local_restarts.find_next_start(policy, status.state, status.at, run_time)?;
+        self.worker.may_restart_tasks().then_some((status, start_at))
     }
 
     /// Gives up a restart that has not started the program yet, because a controller answers again.
@@ -79,6 +86,7 @@ impl Runner {
             && self.worker.is_connected()
         {
             self.is_restarting = false;
+            // Return to the task's final state, and send the report that was held back.
             self.observed.state = self.worker.status(self.id).map(|status| status.state);
             self.worker.reports().release(self.id);
         }

@@ -1,9 +1,8 @@
-//! Live migration: moves running containers between nodes with their memory, and keeps checkpoints of
-//! standalone containers. `TaskMove` in `agent.proto` has the rule by which only one node lets a moved
-//! container run.
+//! Live migration: moves running containers between nodes with their memory, by means of CRIU. Also keeps
+//! checkpoints of standalone containers.
 //!
-//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`,
-//!   `page_stream`: omit unchanged memory; `warm_memory`: shortens the pauses
+//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies
+//! * `pages`, `page_stream`: omit unchanged memory; `warm_memory`: shortens the pauses
 //! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new
 //!   node
 //! * `checkpoints`: `docker checkpoint`
@@ -17,6 +16,7 @@
 //! ```
 //!
 //! Both nodes learn the outcome only from their assignment, never from a timeout. So at most one copy runs.
+//! `TaskMove` in `agent.proto` has the exact rule.
 
 mod arrival;
 mod checkpoints;
@@ -49,10 +49,11 @@ use crate::tasks::lifecycle::ContainerRecord;
 const MOVES_DIR: &str = "moves";
 /// File of a move's checkpoint with its [`SavedTask`].
 const SAVED_TASK: &str = "task.json";
-/// File among the requirements of a move with the digest of the image's configuration.
+/// File with the digest of the image's configuration. It is among the *requirements*: the files with which
+/// the new node checks in advance that it can restore the container.
 const IMAGE_ID: &str = "image.json";
-/// Value of a container's exits when it is killed because it runs on another node. No program has this exit
-/// code.
+/// Exit code that is announced to those who wait for a container (`TaskEntry::exits`) when it is killed
+/// because it runs on another node. No program has this exit code.
 pub(crate) const MOVED_AWAY: i32 = -1;
 /// Longest wait for the clean-up after an earlier move of the same task.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -61,14 +62,15 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Serialize, Deserialize)]
 struct SavedTask {
     started_at: SystemTime,
-    /// Present for a standalone container.
+    /// State of a standalone container; `None` for other tasks.
     record: Option<ContainerRecord>,
     /// All addresses of the container, including addresses that it does not keep.
     addresses: BTreeSet<IpAddr>,
+    /// Connections to virtual IPs, whose conntrack entries move with the container.
     connections: Vec<ServiceConnection>,
 }
 
-/// Right to save or restore a task. Only one job has it at a time.
+/// Exclusive right to save or restore a task, until it is dropped.
 struct MoveClaim {
     worker: Arc<Worker>,
     task: TaskId,
@@ -87,12 +89,14 @@ impl Worker {
         is_free.then(|| MoveClaim { worker: self.clone(), task })
     }
 
+    /// Waits up to `CLEANUP_TIMEOUT` for the claim on a task.
     async fn claim_for_move(self: &Arc<Self>, task: TaskId) -> Result<MoveClaim> {
         let claimed =
             tokio::time::timeout(CLEANUP_TIMEOUT, self.wait_until(|| self.try_claim_for_move(task))).await;
         claimed.map_err(|_| anyhow!("another move or checkpoint of the task has not ended; try again later"))
     }
 
+    /// Returns the runtime's interface to CRIU, or the reason why this node has none.
     pub(super) fn checkpoints(&self) -> Result<&dyn Checkpoints> {
         if self.components.node_config.user_namespace.is_some() {
             bail!("an agent with --userns-remap cannot save or restore the memory of containers");

@@ -68,6 +68,7 @@ impl Worker {
         task: &TaskAssignment,
         state: &watch::Sender<NetworkState>,
     ) -> Result<(), NetworkError> {
+        // Only a container in the mode `Bridge` is attached to networks.
         let Some(spec) = task.container.as_ref().ok().filter(|spec| spec.network_mode == NetworkMode::Bridge)
         else {
             return Ok(());
@@ -86,12 +87,12 @@ impl Worker {
     }
 }
 
-/// Updates the address of the task's own name. The file is mounted into the container, so it is overwritten
-/// and not replaced by another file.
+/// Updates the address of the task's own host name. The file is bind-mounted into the container, so it is
+/// overwritten in place: the container would not see a file that replaces it.
 fn update_hosts_file(hosts: &Path, name: &str, attached: &Attachment) -> std::io::Result<()> {
     let old_text = std::fs::read_to_string(hosts)?;
-    let is_own = |names: &str| names.split(' ').any(|known_name| known_name == name);
-    let new_text = spec::replace_host_address(&old_text, attached.address, is_own);
+    let has_own_name = |names: &str| names.split(' ').any(|known_name| known_name == name);
+    let new_text = spec::replace_host_address(&old_text, attached.address, has_own_name);
     if new_text == old_text { Ok(()) } else { std::fs::write(hosts, new_text) }
 }
 

@@ -21,7 +21,8 @@ use crate::tasks::task::Status;
 /// Cause of a task's failure, as far as the failure itself shows it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureCause {
-    /// The task's service, or a trouble that only a check of the node finds.
+    /// The failure does not show its cause. It is the task's service, unless `add_node_trouble` finds a
+    /// problem of the node.
     #[default]
     Unknown,
     /// The node: a disk or a quota was full, or its machine shut down.
@@ -31,8 +32,8 @@ pub enum FailureCause {
 }
 
 impl FailureCause {
-    /// Returns the cause that the types of an error and of its sources show. The failed operation may have
-    /// freed the space on a full disk again, so a later check cannot replace this.
+    /// Returns `Node` if an error or one of its sources says that a disk was full. A later check of the disk
+    /// would not be enough, because the failed operation may have freed its space again.
     pub(super) fn of(error: &anyhow::Error) -> Self {
         if error.chain().any(is_lack_of_storage) { FailureCause::Node } else { FailureCause::Unknown }
     }
@@ -53,7 +54,9 @@ fn is_lack_of_storage(error: &(dyn Error + 'static)) -> bool {
 }
 
 impl Worker {
-    /// Adds the trouble of this node to the status of a task that has failed, if there is any.
+    /// Sets `node_trouble` in the status of a failed task if the node is to blame: `cause` says so, the
+    /// machine shuts down, the disk is full, or the agent's database cannot be written. The last two reasons
+    /// are also added to the message.
     pub(super) async fn add_node_trouble(&self, status: &mut Status, cause: FailureCause) {
         if status.state != TaskState::Failed {
             return;

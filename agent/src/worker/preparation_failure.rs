@@ -29,7 +29,9 @@ impl PreparationFailure {
 
 impl From<SpecError> for PreparationFailure {
     fn from(error: SpecError) -> Self {
-        PreparationFailure { is_permanent: true, ..PreparationFailure::temporary(error) }
+        // An invalid spec stays invalid.
+        let is_permanent = true;
+        PreparationFailure::new(is_permanent, error)
     }
 }
 

@@ -90,7 +90,8 @@ impl StopHooks {
 }
 
 const FILE_NAME: &str = "prepared.json";
-/// File of earlier versions, which exists once all `post_start` hooks have run.
+/// File that older agents created once all `post_start` hooks had run. It is only read, for containers that
+/// such an agent has started.
 const POST_START_DONE: &str = "post_start.done";
 /// File with the number of `post_start` hooks that have run.
 const POST_START_COUNT: &str = "post_start.count";
@@ -105,7 +106,7 @@ impl PreparedContainer {
         write_atomically(&directory.join(FILE_NAME), &serde_json::to_vec(self)?, 0o600, Durability::None)
     }
 
-    /// Returns how many of the first `post_start` hooks have run.
+    /// Returns how many `post_start` hooks have run. They run in order.
     pub(super) fn finished_post_start_hooks(&self, directory: &Path) -> usize {
         let count = self.hooks.post_start.len();
         if count == 0 || directory.join(POST_START_DONE).exists() {
@@ -115,7 +116,7 @@ impl PreparedContainer {
         text.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Records how many of the first `post_start` hooks have run.
+    /// Records how many `post_start` hooks have run.
     pub(super) fn record_post_start_hooks(directory: &Path, count: usize) -> io::Result<()> {
         write_atomically(
             &directory.join(POST_START_COUNT),

@@ -37,7 +37,8 @@ impl Worker {
     }
 
     /// Finds an assigned task by its id or name. Returns its id and name, or `None` if this node has no such
-    /// task. The tasks of a slot have the same name, which means the one that runs.
+    /// task. The tasks of a slot share their name; among them, a running task is preferred, and then the
+    /// highest id.
     pub fn find_task(&self, id_or_name: &str) -> Option<(TaskId, String)> {
         let tasks = self.tasks.lock();
         let assigned =
@@ -65,6 +66,7 @@ impl Worker {
     pub(crate) async fn wait_until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.task_changed.notified());
+            // Listen before the check, so that a change right after it is not missed.
             changed.as_mut().enable();
             if let Some(value) = check() {
                 return value;
@@ -155,17 +157,23 @@ impl Worker {
         log.map(|log| log.lock().clone()).unwrap_or_default()
     }
 
-    /// Finds an assigned task by its id or name. A task that is being removed, or was removed, is found only
-    /// by its id. The removal of the task waits for a limited time until the returned receiver is dropped,
-    /// before it deletes the log.
+    /// Finds the task whose log a user wants to read. A task that is no longer assigned is found only by its
+    /// id, which then also serves as its name.
+    ///
+    /// Returns the id, the name, and a guard. The removal of the task waits for a limited time until the
+    /// guard is dropped, before it deletes the log.
     pub(crate) fn open_log(&self, id_or_name: &str) -> Option<(TaskId, String, watch::Receiver<()>)> {
         let (task, name) = self
             .find_task(id_or_name)
             .or_else(|| id_or_name.parse().ok().map(|id: TaskId| (id, id_or_name.to_owned())))?;
-        let reader = self.tasks.lock().get(&task).map(|entry| entry.log_readers.subscribe());
-        // Nothing waits for the readers of a removed task's log.
-        let reader = reader.or_else(|| self.removed_logs.contains(task).then(|| watch::channel(()).1))?;
-        Some((task, name, reader))
+        let subscription = self.tasks.lock().get(&task).map(|entry| entry.log_readers.subscribe());
+        let guard = match subscription {
+            Some(receiver) => receiver,
+            // Nothing waits for the readers of a removed task's log, so their guard is connected to nothing.
+            None if self.removed_logs.contains(task) => watch::channel(()).1,
+            None => return None,
+        };
+        Some((task, name, guard))
     }
 
     /// Returns the directory with the files that are mounted into a task's container.

@@ -1,5 +1,8 @@
 //! Finds what exists on this node when the agent starts: the stored assignment, and what earlier agents
 //! created, also for tasks that are no longer assigned.
+//!
+//! The result for each task is an `Observed`, from which its runner derives the next step. `has_leftovers`
+//! means that the task has something which has to be cleaned up after its end.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,10 +31,12 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     for (id, status) in components.store.statuses()? {
         let task_state = find_or_add(&mut observed, id);
         task_state.state = Some(status.state);
-        // The record of the prepared container is in the run directory, which is empty after a restart of the
-        // machine.
-        let was_restarted = || PreparedContainer::load(&components.node_config.task_dir(id)).is_none();
-        task_state.program = status.container.map(|record| choose_program_goal(&record, was_restarted));
+        // Only the status of a standalone container has this record.
+        if let Some(record) = &status.container {
+            // The task's directory is in memory, so its files are missing after a restart of the machine.
+            let was_restarted = || load_prepared(components, id).is_none();
+            task_state.program = Some(choose_program_goal(record, was_restarted));
+        }
     }
 
     // What exists on the node: containers, networks, root filesystems and directories.
@@ -49,10 +54,11 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     for id in list_task_ids(tasks_dir)? {
         find_or_add(&mut observed, id).has_leftovers = true;
     }
-    // Anonymous volumes outlive the container, but not the task. So they are no leftovers of an ended task,
-    // but a task that is no longer assigned needs an entry to be removed with them. All tasks have the same
-    // parent directory for them, so any id finds it.
-    if let Some(directory) = anonymous_volumes_dir(&components.node_config.volumes_dir, TaskId(0)).parent() {
+    // A task that is no longer assigned needs an entry, so that its anonymous volumes are removed. They do
+    // not count as leftovers, because an ended task keeps them. The directories of all tasks have the same
+    // parent, so any id finds it.
+    let any_task = TaskId(0);
+    if let Some(directory) = anonymous_volumes_dir(&components.node_config.volumes_dir, any_task).parent() {
         for id in list_task_ids(directory)? {
             find_or_add(&mut observed, id);
         }
@@ -64,29 +70,39 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
             // A task that is not valid, or no longer assigned, never starts, so it needs no network.
             _ => true,
         };
-        let is_recorded = || PreparedContainer::load(&components.node_config.task_dir(*id)).is_some();
-        task_state.is_prepared = has_network && rootfs_mounted.get(id) == Some(&true) && is_recorded();
+        let has_rootfs = rootfs_mounted.get(id) == Some(&true);
+        task_state.is_prepared = has_network && has_rootfs && load_prepared(components, *id).is_some();
     }
 
-    let entry = |(id, observed): (TaskId, Observed)| {
+    let mut entries = BTreeMap::new();
+    for (id, task_state) in observed {
         let task = assigned.remove(&id).map(Arc::new);
-        // If the task is no longer assigned, only the record in its directory shows whether it writes to
-        // volumes.
-        let recorded_writer = || {
-            PreparedContainer::load(&components.node_config.task_dir(id)).and_then(|prepared| prepared.writer)
-        };
         let container = containers.remove(&id);
-        // Without a container, no process of the task can write.
-        let writer = if container.is_some() {
-            task.as_deref().map_or_else(recorded_writer, SlotWriter::of)
-        } else {
-            None
+        // A task whose processes may write to volumes keeps its slot, so that its successor waits.
+        let writer = match (&container, &task) {
+            // Without a container, the task has no processes.
+            (None, _) => None,
+            (Some(_), Some(task)) => SlotWriter::of(task),
+            // If the task is no longer assigned, only the record in its directory shows whether it writes.
+            (Some(_), None) => load_prepared(components, id).and_then(|prepared| prepared.writer),
         };
-        let mut entry = TaskEntry::new(Assignment(task), observed, container.flatten());
+        let started = container.and_then(|container| container.started);
+        let mut entry = TaskEntry::new(Assignment(task), task_state, started);
         entry.writer = writer;
-        (id, entry)
-    };
-    Ok(observed.into_iter().map(entry).collect())
+        entries.insert(id, entry);
+    }
+    Ok(entries)
+}
+
+/// Container that the runtime has for a task.
+struct FoundContainer {
+    /// Present if its program still runs.
+    started: Option<Started>,
+}
+
+/// Reads the record of what was prepared for a task.
+fn load_prepared(components: &Components, id: TaskId) -> Option<PreparedContainer> {
+    PreparedContainer::load(&components.node_config.task_dir(id))
 }
 
 /// Loads the tasks that were assigned when the last agent stopped.
@@ -107,12 +123,11 @@ fn load_assigned_tasks(components: &Components) -> Result<BTreeMap<TaskId, TaskA
     Ok(assigned)
 }
 
-/// Records the state of all containers in `observed`. Returns the tasks that have a container, with the start
-/// of its program if that still runs.
+/// Records the state of all containers in `observed`, and returns the containers by their tasks.
 async fn find_containers(
     components: &Components,
     observed: &mut BTreeMap<TaskId, Observed>,
-) -> Result<BTreeMap<TaskId, Option<Started>>> {
+) -> Result<BTreeMap<TaskId, FoundContainer>> {
     let mut found = BTreeMap::new();
     for container in components.runtime.list().await.context("cannot list this node's containers")? {
         let Ok(id) = container.id.parse::<TaskId>() else {
@@ -132,7 +147,7 @@ async fn find_containers(
         let task_state = find_or_add(observed, id);
         task_state.has_leftovers = true;
         task_state.container = state;
-        found.insert(id, started);
+        found.insert(id, FoundContainer { started });
     }
     Ok(found)
 }

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -37,19 +37,20 @@ const MAX_BYTES: u64 = 256 << 20;
 #[derive(Debug, Default)]
 pub(super) struct RemovedLogs {
     logs: Mutex<BTreeMap<TaskId, KeptLog>>,
+    /// Notified when logs are added.
     added: Notify,
 }
 
 #[derive(Debug)]
 struct KeptLog {
     record: RemovedLog,
-    /// `None` while the task's container may still write.
+    /// Size of the complete log; `None` while the task's container may still write.
     bytes: Option<u64>,
 }
 
 impl RemovedLogs {
-    /// Finds the logs that earlier agents have kept in `directory`. The removal of tasks for which `exists`
-    /// holds is not complete.
+    /// Finds the logs that earlier agents have kept in `directory`. `exists` tells whether something of a
+    /// task is still on the node. Its log may then still grow, and is not measured yet.
     pub(super) fn load(directory: &Path, exists: impl Fn(TaskId) -> bool) -> Self {
         let mut logs = BTreeMap::new();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -67,6 +68,8 @@ impl RemovedLogs {
     }
 }
 
+/// Returns the size of a directory's files in bytes. Each counts with its length or its allocated blocks,
+/// whichever is more.
 fn measure_files(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len().max(file.blocks() * 512)).sum()
@@ -80,10 +83,12 @@ fn measure_log(directory: &Path) -> Option<u64> {
 
 /// Returns the record for the log of a task, or `None` if the log is not to be kept.
 fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
-    // The log of a moved task is on the other node. Without its origin, nobody knows who may read it.
+    // The log of a task in a live migration is kept on the other node.
     if task.moving.is_some() {
         return None;
     }
+    // Older controllers send no origin, which names the stack. Without it, nobody could tell who may read the
+    // log.
     let origin = task.origin.as_ref()?;
     Some(RemovedLog {
         task_id: task.id.to_string(),
@@ -96,40 +101,60 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     })
 }
 
-/// Returns the logs to evict: the expired ones, and then further logs until the limits are kept. Each
-/// eviction takes the stack with the largest share, in it the service with the largest share, and of that
-/// service the oldest log. So a service that fails again and again does not evict the logs of other services.
+/// Log that no longer grows, and counts towards the limits.
+struct CompleteLog<'a> {
+    id: TaskId,
+    record: &'a RemovedLog,
+    bytes: u64,
+}
+
+/// Returns the logs to evict: the expired ones, and then further logs until the limits of size and number are
+/// kept.
 fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: Timestamp, max_bytes: u64) -> Vec<TaskId> {
-    let complete = logs.iter().filter_map(|(id, log)| Some((*id, &log.record, log.bytes?)));
+    let complete = logs
+        .iter()
+        .filter_map(|(id, log)| Some(CompleteLog { id: *id, record: &log.record, bytes: log.bytes? }));
     let (expired, mut kept): (Vec<_>, Vec<_>) =
-        complete.partition(|(_, record, _)| now.duration_since(Timestamp(record.removed)) > MAX_AGE);
-    let mut surplus: Vec<TaskId> = expired.into_iter().map(|(id, ..)| id).collect();
+        complete.partition(|log| now.duration_since(Timestamp(log.record.removed)) > MAX_AGE);
+    let mut surplus: Vec<TaskId> = expired.into_iter().map(|log| log.id).collect();
     loop {
-        let is_too_large = kept.iter().map(|(.., bytes)| bytes).sum::<u64>() > max_bytes;
+        let is_too_large = kept.iter().map(|log| log.bytes).sum::<u64>() > max_bytes;
         if !is_too_large && kept.len() <= MAX_LOGS {
             return surplus;
         }
-        let mut stacks: BTreeMap<&str, u64> = BTreeMap::new();
-        let mut services: BTreeMap<&str, u64> = BTreeMap::new();
-        for &(_, record, bytes) in &kept {
-            let share = if is_too_large { bytes } else { 1 };
-            *stacks.entry(record.stack.as_str()).or_default() += share;
-            *services.entry(record.service.as_str()).or_default() += share;
-        }
-        let evicted_index = (0..kept.len()).max_by_key(|index| {
-            let record = kept[*index].1;
-            (stacks[record.stack.as_str()], services[record.service.as_str()], Reverse(record.removed))
-        });
-        let Some(evicted_index) = evicted_index else { return surplus };
-        surplus.push(kept.swap_remove(evicted_index).0);
+        let Some(index) = choose_evicted(&kept, is_too_large) else { return surplus };
+        surplus.push(kept.swap_remove(index).id);
     }
+}
+
+/// Returns the index of the next log to evict. It takes the stack with the largest share, in it the service
+/// with the largest share, and of that service the oldest log. So a service that fails again and again does
+/// not evict the logs of other services.
+///
+/// Shares are measured in bytes if `by_size` is set, and otherwise by the number of logs.
+fn choose_evicted(logs: &[CompleteLog<'_>], by_size: bool) -> Option<usize> {
+    let mut stacks: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut services: BTreeMap<&str, u64> = BTreeMap::new();
+    for log in logs {
+        let share = if by_size { log.bytes } else { 1 };
+        *stacks.entry(log.record.stack.as_str()).or_default() += share;
+        *services.entry(log.record.service.as_str()).or_default() += share;
+    }
+    (0..logs.len()).max_by_key(|index| {
+        let record = logs[*index].record;
+        (stacks[record.stack.as_str()], services[record.service.as_str()], Reverse(record.removed))
+    })
 }
 
 impl Worker {
     /// Writes the records for the logs of tasks that are about to lose their assignment.
     pub(super) async fn record_removals(&self, tasks: &[TaskId]) {
-        let describe = |id: &TaskId| Some((*id, self.log_dir(*id), create_record(&*self.assignment(*id)?)?));
-        let mut records: Vec<_> = tasks.iter().filter_map(describe).collect();
+        let mut records: Vec<(TaskId, PathBuf, RemovedLog)> = Vec::new();
+        for &id in tasks {
+            if let Some(record) = self.assignment(id).and_then(|task| create_record(&task)) {
+                records.push((id, self.log_dir(id), record));
+            }
+        }
         if records.is_empty() {
             return;
         }
@@ -149,8 +174,10 @@ impl Worker {
         self.removed_logs.added.notify_one();
     }
 
-    /// Takes back the removal of a task that is assigned again. After the restore of a cluster, the id can
-    /// belong to another task, which must not get the old lines.
+    /// Takes back the removal of a task whose id is assigned again.
+    ///
+    /// If the worker still has the task, the log stays its log. Otherwise the log is deleted: after the
+    /// restore of a cluster, the id can belong to another task, which must not get the old lines.
     pub(super) async fn forget_removal(&self, id: TaskId) {
         if self.removed_logs.logs.lock().remove(&id).is_none() {
             return;
@@ -203,7 +230,9 @@ impl Worker {
 
     /// Calls `visit` with the record of each log of a removed task.
     pub(crate) fn visit_removed_logs(&self, mut visit: impl FnMut(&RemovedLog)) {
-        self.removed_logs.logs.lock().values().for_each(|log| visit(&log.record));
+        for log in self.removed_logs.logs.lock().values() {
+            visit(&log.record);
+        }
     }
 
     /// Waits until logs have been added since the last call.

@@ -1,5 +1,6 @@
-//! Requests that a task's runner receives through its channel, and their results. `standalone/requests.rs`
-//! sends the requests of users, and `moving` the steps of a move.
+//! Requests that a task's *runner* (the Tokio task that starts and stops its container) receives through its
+//! channel, and their results. `standalone/requests.rs` sends the requests of users, and `moving` the steps
+//! of a live migration.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -16,13 +17,13 @@ use wharf_runtime::api::{CommandError, CreateError, RuntimeError};
 use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
 
-/// Request of a user. The sender gets the result.
+/// Request to a runner, with the channel for its result. All but `Arrive` are for standalone containers.
 pub(super) enum ContainerRequest {
     /// Start the program.
     Start(oneshot::Sender<Result<StartOutcome, StartFailure>>),
     /// Start the program from the checkpoint in this directory.
     StartFrom(PathBuf, oneshot::Sender<Result<StartOutcome, StartFailure>>),
-    /// Take a step of the move to this node. The leader requests this, also for other tasks.
+    /// Take a step of a live migration to this node. The leader requests this for any kind of task.
     Arrive(ArrivalStep, oneshot::Sender<Result<()>>),
     /// Stop the program.
     Stop(oneshot::Sender<StopOutcome>),
@@ -34,10 +35,12 @@ pub(super) enum ContainerRequest {
     OpenRoot(oneshot::Sender<Result<ContainerRoot>>),
 }
 
-/// Step of a move on the new node, with the directory of its requirements or of its checkpoint.
+/// Step of a live migration on the new node.
 pub(super) enum ArrivalStep {
-    /// Does what is possible while the container still runs.
+    /// Do what is possible while the container still runs on the old node. The directory describes that node
+    /// and the image.
     Prepare(PathBuf),
+    /// Restore the container from the checkpoint in this directory.
     Restore(PathBuf),
 }
 
@@ -137,7 +140,8 @@ pub(crate) struct ContainerRoot {
     /// Mount points, without leading slashes. Their content does not count as changes of the image
     /// (`docker diff`).
     pub(crate) mounts: BTreeSet<PathBuf>,
-    /// Keeps the mounts if the program does not run.
+    /// If the program does not run: keeps the mount namespace alive in which the root and the volumes are
+    /// mounted.
     pub(super) _namespace: Option<File>,
 }
 

@@ -3,6 +3,9 @@
 //!
 //! [`crate::tasks::next_step`] has the diagram of the steps. Most steps are methods of [`Runner`] in `steps`
 //! and `standalone`. A task has at most one runner, so its steps never overlap.
+//!
+//! The task of a service ends with its program. The task of a standalone container lasts until the container
+//! is removed, and its program can be started many times. Only such a task has a `record`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerPhase, DesiredState, TaskState};
-use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopSignal};
+use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopRequest, StopSignal};
 
 use super::entry::{Assignment, IdleTask, TaskEntry};
 use super::exit::{convert_exit, describe_exit, join_messages};
@@ -34,7 +37,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Minimum time that a container gets to stop if its `pre_stop` hooks have used up its grace period. A
 /// shorter grace period is not extended.
 const MIN_GRACE: Duration = Duration::from_secs(2);
-/// Grace period of a container whose record is missing.
+/// Grace period of a container whose `PreparedContainer` is missing.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 /// Status message of a task that ran when the machine was restarted.
@@ -47,8 +50,9 @@ pub(super) struct Runner {
     pub(super) assignment: watch::Receiver<Assignment>,
     /// Notified when the container is paused or resumed.
     pub(super) pauses: watch::Receiver<()>,
+    /// What exists of the task on this node. The steps keep it up to date.
     pub(super) observed: Observed,
-    /// Record of the prepared container; `None` before the preparation.
+    /// Settings with which the container was prepared; `None` before the preparation.
     pub(super) prepared: Option<PreparedContainer>,
     /// Start time and process id of the container.
     pub(super) started: Option<Started>,
@@ -127,6 +131,7 @@ impl Runner {
         loop {
             let assignment = self.assignment.borrow_and_update().clone();
             let desired = assignment.desired();
+            // The steps of a live migration take precedence.
             if Box::pin(self.follow_move(&assignment)).await {
                 continue;
             }
@@ -136,11 +141,13 @@ impl Runner {
             self.cancel_restart_if_connected();
             let step = next_step(desired, &self.observed);
             tracing::debug!(task = %self.id, ?step, ?desired, observed = ?self.observed, "next");
+            // The permit of a preparation is only kept for a start that follows at once.
             if step != Step::Start {
                 self.permit = None;
             }
             // While the machine shuts down, nothing is started.
             self.block_during_shutdown(step).await;
+            // Nothing is started either while the task may also run on another node.
             if self.wait_for_confirmation(step).await {
                 continue;
             }
@@ -190,9 +197,11 @@ impl Runner {
         }
     }
 
-    /// Ends the runner of a task that has ended, or whose program only users start again, unless there is
-    /// something new. Returns whether the runner has to end. A task that waits for its first start keeps its
-    /// runner, so that it starts quickly.
+    /// Ends the runner of a task that has ended, or whose program only users start again. Returns true if the
+    /// runner has to end; `start_if_idle` creates a new one when it is needed.
+    ///
+    /// The runner stays if a change of the assignment or a request is pending. A task that waits for its
+    /// first start keeps its runner, too, so that it starts quickly.
     fn become_idle(&mut self) -> bool {
         let mut tasks = self.worker.tasks.lock();
         let has_ended = self.observed.state.is_some_and(TaskState::is_final)
@@ -201,7 +210,7 @@ impl Runner {
             return false;
         }
         if let Some(entry) = tasks.get_mut(&self.id) {
-            // The runner ends now, so it needs no channel.
+            // The next runner gets the receiver. This one is left with a dummy, as it ends now.
             let requests = std::mem::replace(&mut self.requests, mpsc::unbounded_channel().1);
             entry.idle = Some(IdleTask { observed: self.observed, started: None, is_new: false, requests });
         }
@@ -226,7 +235,8 @@ impl Runner {
             }
             status.container = Some(record.clone());
         }
-        // Users can copy files to a standalone container, which has a record, before its first start.
+        // A standalone container never counts as unused, because users can copy files into it before its
+        // first start.
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
         status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
         self.observed.state = Some(status.state);
@@ -258,7 +268,7 @@ impl Runner {
             None => Status::new(TaskState::Accepted, ""),
             Some(reason) => Status::new(TaskState::Rejected, reason),
         };
-        // This also holds for a task that the agent had only stored before its restart.
+        // A task that needs this step has never started, even if an earlier agent process has stored it.
         self.never_started = true;
         self.report(status);
     }
@@ -341,7 +351,9 @@ impl Runner {
         self.failure_cause = cause;
     }
 
-    /// Handles an error of the runtime when it reads the state of a container or stops it.
+    /// Handles an error of the runtime when it reads the state of a container or stops it. "Not found" and
+    /// "not running" update the observed state. Other errors are shown in the task's status, and the function
+    /// waits before the runner retries.
     pub(super) async fn handle_runtime_error(&mut self, error: &RuntimeError) {
         if let RuntimeError::NotFound(_) = error {
             self.observed.container = ObservedContainer::None;
@@ -356,7 +368,7 @@ impl Runner {
         self.wait_before_retry().await;
     }
 
-    /// Replaces the message of the current status.
+    /// Replaces the message of the current status, unless that status is final.
     pub(super) fn set_message(&mut self, reason: String) {
         let status = self.worker.components.reports.get(self.id);
         if let Some(status) = status.filter(|status| !status.state.is_final() && status.message != reason) {
@@ -384,7 +396,7 @@ impl Runner {
         self.worker.components.runtime.stop_request(&self.id.to_string()).is_some()
     }
 
-    /// Continues a stop that had begun when the agent started. Returns false if there is none.
+    /// Continues a stop that an earlier agent process has begun. Returns false if there is none.
     pub(super) async fn continue_stop(&mut self) -> bool {
         if !self.is_asked_to_stop() {
             return false;
@@ -393,7 +405,7 @@ impl Runner {
         let mut assignment = self.assignment.clone();
         let mut stop_options = self.stop_options.clone();
         tokio::select! {
-            // The runtime knows when the grace period ends.
+            // The runtime still has the original deadline, so this call sets no limit of its own.
             () = self.stop_with(StopSignal::Own(signal), Duration::MAX) => {}
             // A user has changed the grace period.
             Ok(()) = stop_options.changed() => self.stop_program().await,
@@ -420,42 +432,62 @@ impl Runner {
         }
     }
 
+    /// Returns the final status of a task whose container has ended or is gone. The first matching row
+    /// applies:
+    ///
+    /// | situation | state |
+    /// |---|---|
+    /// | the node has stopped the container for a reason of its own (`failure`, which is taken) | `Failed` |
+    /// | the cluster wants the task to stop | `Shutdown` |
+    /// | there is no exit status, because the machine was restarted | `Failed` |
+    /// | the program has exited with code 0 | `Complete` |
+    /// | any other exit | `Failed` |
+    ///
+    /// `stop` is the runtime's record of the request to stop the container, if there was one.
+    fn take_final_status(&mut self, desired: Option<DesiredState>, stop: Option<&StopRequest>) -> Status {
+        let description = self.exit.as_ref().map(|exit| describe_exit(exit, stop)).unwrap_or_default();
+        if let Some(reason) = self.failure.take() {
+            // The exit only adds something to the reason if the container had to be killed.
+            let was_killed = stop.is_some_and(|stop| stop.killed_after.is_some());
+            let detail = if was_killed { description.as_str() } else { "" };
+            return Status::new(TaskState::Failed, join_messages(&reason, detail));
+        }
+        let should_stop = desired.is_none_or(|desired| desired > DesiredState::Running);
+        if should_stop {
+            return Status::new(TaskState::Shutdown, join_messages(&self.end_message, &description));
+        }
+        match &self.exit {
+            None => Status::new(TaskState::Failed, RESTART_REASON),
+            // Without a request to stop, a successful end needs no explanation.
+            Some(exit) if exit.code == 0 && !exit.lost => {
+                Status::new(TaskState::Complete, if stop.is_some() { description } else { String::new() })
+            }
+            Some(_) => Status::new(TaskState::Failed, description),
+        }
+    }
+
     /// Reports the final state of the task.
     async fn finish(&mut self, desired: Option<DesiredState>) {
         if !self.read_exit().await {
             return;
         }
-        // The successor may need the volumes on another node, as soon as this end is reported.
+        // The successor may need the volumes on another node as soon as this end is reported, so they are
+        // unmounted first.
         Box::pin(self.worker.unmount_plugin_volumes(self.id)).await;
-        let should_stop = desired.is_none_or(|desired| desired > DesiredState::Running);
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
-        let description =
-            self.exit.as_ref().map(|exit| describe_exit(exit, stop.as_ref())).unwrap_or_default();
-        // The shim kills a container whose lease on a volume has expired.
+        // A container with a replicated volume may only run under a lease. Its shim kills it when the lease
+        // expires.
         if let Some(reason) = self.worker.explain_expiry(self.id) {
             self.failure = Some(reason);
             self.failure_cause = FailureCause::Node;
         }
         let cause = match (&self.failure, &self.exit) {
             (Some(_), _) => self.failure_cause,
-            // The machine was restarted.
+            // There is no exit status, because the machine was restarted.
             (None, None) => FailureCause::Node,
             (None, Some(_)) => FailureCause::Unknown,
         };
-        let (state, message) = match (&self.exit, self.failure.take()) {
-            (_, Some(reason)) => {
-                let was_killed = stop.is_some_and(|stop| stop.killed_after.is_some());
-                (TaskState::Failed, join_messages(&reason, if was_killed { &description } else { "" }))
-            }
-            (_, None) if should_stop => (TaskState::Shutdown, join_messages(&self.end_message, &description)),
-            (None, None) => (TaskState::Failed, RESTART_REASON.to_owned()),
-            // Without a request to stop, a successful end needs no explanation.
-            (Some(exit), None) if exit.code == 0 && !exit.lost => {
-                (TaskState::Complete, if stop.is_some() { description } else { String::new() })
-            }
-            (Some(_), None) => (TaskState::Failed, description),
-        };
-        let mut status = Status::new(state, message);
+        let mut status = self.take_final_status(desired, stop.as_ref());
         status.unhealthy = cause == FailureCause::Unhealthy;
         if let Some(exit) = &self.exit {
             status.at = to_timestamp(exit.finished_at);
@@ -476,7 +508,8 @@ impl Runner {
         let cleaned = match flushed {
             Ok(()) => self.worker.clean_up(self.id).await,
             Err(error) => {
-                // The root filesystem may be what fills the disk.
+                // The write may have failed because the root filesystem fills the disk, so that is deleted
+                // anyway.
                 if self.observed.container != ObservedContainer::Running
                     && let Err(error) = self.worker.components.images.remove(self.id).await
                 {
@@ -488,7 +521,8 @@ impl Runner {
         match cleaned {
             Ok(()) => {
                 self.worker.retain_log(self.id, now()).await;
-                // The program may have written to a directory just before its end.
+                // The task's directories from its Compose project are reported once more, because the program
+                // may have written to one just before its end.
                 let task = self.assignment.borrow().0.clone();
                 self.worker.release_directories(self.id, task.as_deref()).await;
                 if let Some(task) = task {

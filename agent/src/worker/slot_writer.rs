@@ -18,16 +18,19 @@ pub struct SlotWriter {
 }
 
 impl SlotWriter {
-    /// Returns `None` for a task that writes to no volume that outlives it, and for a standalone container:
-    /// nothing replaces it, and its service may get the name of an earlier service.
+    /// Returns the slot in which a task writes. Returns `None` in two cases:
+    ///
+    /// * The task writes to no volume that outlives it.
+    /// * The task is a standalone container (has a `lifecycle`). Nothing replaces it, and it must not wait
+    ///   for an unrelated earlier container whose name it has taken over.
     pub(super) fn of(task: &TaskAssignment) -> Option<Self> {
         let writes =
             task.lifecycle().is_none() && task.container.as_ref().is_ok_and(ContainerSpec::writes_data);
         writes.then(|| SlotWriter { name: task.name.clone(), service: task.service.clone(), slot: task.slot })
     }
 
-    /// Returns whether both tasks have the same slot. A global service has one task on a node, so every other
-    /// task of the service there is a previous task.
+    /// Returns whether both tasks have the same slot. Slot 0 matches every slot: a global service has only
+    /// one task on a node, so any other task of the service there is its predecessor or successor.
     pub(super) fn is_same_slot(&self, other: &SlotWriter) -> bool {
         self.service == other.service && (self.slot == other.slot || self.slot == 0 || other.slot == 0)
     }

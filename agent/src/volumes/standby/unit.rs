@@ -109,7 +109,6 @@ pub(super) struct Status {
 /// File with the deadline that shims enforce.
 struct LeaseFile {
     path: PathBuf,
-    /// Deadline
     /// Time from which the lease counts: when the latest renewal request that succeeded was sent.
     granted: Option<Duration>,
     /// Deadline that this agent has last written to the file.

@@ -1,5 +1,9 @@
 //! Checkpoints that users make of standalone containers (`docker checkpoint`). They are deleted with the
 //! container.
+//!
+//! While CRIU saves a container, the container is *held*: paused, as for a live migration (`departure.rs`).
+//! The claim of a live migration also keeps two operations on the checkpoints of a container from
+//! overlapping.
 
 use std::fs;
 use std::path::PathBuf;
@@ -35,7 +39,8 @@ impl Worker {
         names
     }
 
-    /// Saves a running container. With `exits`, its program ends without running again.
+    /// Saves a running container. With `exits`, its program is then killed without having run again.
+    /// Otherwise it continues.
     pub(crate) async fn create_checkpoint(
         self: &Arc<Self>,
         task: TaskId,
@@ -44,7 +49,8 @@ impl Worker {
     ) -> Result<()> {
         let worker = self.clone();
         let claim = self.claim_for_move(task).await?;
-        // The container must continue also if the user disconnects.
+        // A separate Tokio task does the work, so that `claim.end` resumes the container even if the user
+        // disconnects.
         let creating = tokio::spawn(async move {
             let saved = worker.save_checkpoint(task, &name, exits).await;
             claim.end().await;
@@ -53,6 +59,7 @@ impl Worker {
         creating.await?
     }
 
+    /// Writes the checkpoint. The container may still be held afterwards, so the caller has to end the hold.
     async fn save_checkpoint(&self, task: TaskId, name: &str, exits: bool) -> Result<()> {
         let assigned = self.assignment(task).context("the container has been removed")?;
         let id = task.to_string();
@@ -67,9 +74,11 @@ impl Worker {
         let memory = self.components.runtime.stats(&id).await?.memory;
         remove_dir(&incomplete)?;
         create_checkpoint_dir(&incomplete, memory)?;
+        // `None`: the hold belongs to no move.
         self.hold(task, None).await?;
         if let Err(error) = checkpoints.save(&id, &incomplete, Connections::Close).await {
-            return remove_dir(&incomplete).and(Err(error.into()));
+            remove_dir(&incomplete)?;
+            return Err(error.into());
         }
         if !exits {
             self.end_hold(task).await;
@@ -90,6 +99,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Deletes a checkpoint. It is renamed first, so that a crash cannot leave a part of it under its name.
     pub(crate) async fn remove_checkpoint(self: &Arc<Self>, task: TaskId, name: &str) -> Result<()> {
         let _claim = self.claim_for_move(task).await?;
         let incomplete = self.checkpoints_dir(task).join(INCOMPLETE);

@@ -35,14 +35,25 @@ const HOLD_FILE: &str = "held.json";
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to end a hold.
 const CONTINUE_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two checks whether commands still run in the container.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default, Serialize, Deserialize)]
 struct HoldRecord {
     /// Number of the move whose end decides if the container continues. `None` if it continues in any case.
     number: Option<u64>,
-    /// Connections that this node has forgotten, because the container's new node translates them.
+    /// Connections to virtual IPs whose conntrack entries this node has deleted for the move. They are added
+    /// again if the container continues here.
     connections: Vec<ServiceConnection>,
+}
+
+/// What happens to a held container.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HoldOutcome {
+    /// It stays on this node, and runs again.
+    Continues,
+    /// This node no longer has the task, so its runner kills the container (`Runner::follow_move`).
+    Unassigned,
 }
 
 impl Worker {
@@ -58,7 +69,7 @@ impl Worker {
         read_json::<HoldRecord>(&self.hold_file(task)).is_ok_and(|hold| hold.number.is_some())
     }
 
-    /// Fails while nobody may change a container.
+    /// Fails while a container is held, because nobody else may change it then.
     pub(crate) fn check_not_held(&self, task: TaskId) -> Result<(), RuntimeError> {
         if self.is_held(task) {
             Err(RuntimeError::Runtime("it is being moved or saved; try again".to_owned()))
@@ -77,28 +88,33 @@ impl Worker {
         let container = runtime.inspect(&id).await?;
         ensure!(!container.paused, "the container is paused");
         write_json(&self.hold_file(task), &HoldRecord { number, ..HoldRecord::default() })?;
-        let find_command = async || {
-            let processes = runtime.processes(&id).await?;
-            let has_parent = |parent: i32| processes.iter().any(|process| process.pid == parent);
-            let found =
-                processes.iter().find(|process| process.pid != container.pid && !has_parent(process.parent));
-            anyhow::Ok(found.map(|process| process.command.clone()))
-        };
         loop {
-            match find_command().await? {
+            match self.find_foreign_command(&id, container.pid).await? {
                 Some(command) if Instant::now() > deadline => {
                     bail!("a command of exec runs in the container ({command}); try again when it has ended");
                 }
                 Some(_) => sleep(RETRY_INTERVAL).await,
                 None => {
                     self.change_pause(task, true).await?;
-                    if find_command().await?.is_none() {
+                    // A command may have started just before the pause. Then the container is resumed, so
+                    // that the command can end.
+                    if self.find_foreign_command(&id, container.pid).await?.is_none() {
                         return Ok(());
                     }
                     self.change_pause(task, false).await?;
                 }
             }
         }
+    }
+
+    /// Returns the command of a process that was started from outside of the container: its parent is not in
+    /// the container, and it is not the first process.
+    async fn find_foreign_command(&self, id: &str, first_pid: i32) -> Result<Option<String>> {
+        let processes = self.components.runtime.processes(id).await?;
+        let is_in_container = |pid: i32| processes.iter().any(|process| process.pid == pid);
+        let found =
+            processes.iter().find(|process| process.pid != first_pid && !is_in_container(process.parent));
+        Ok(found.map(|process| process.command.clone()))
     }
 
     /// Fails if a held container may have run since its hold began: a request to stop it resumes it.
@@ -125,8 +141,8 @@ impl Worker {
         )
     }
 
-    /// Saves the processes of a held container in the new directory `directory`, and blocks its network for
-    /// that.
+    /// Saves the processes of a held container in the new directory `directory`. The container's network is
+    /// blocked until the hold ends, so that its kernel acknowledges no data that the checkpoint lacks.
     pub(super) async fn save_for_move(&self, task: TaskId, directory: &Path) -> Result<()> {
         let network = self.moving_network()?;
         let id = task.to_string();
@@ -139,12 +155,16 @@ impl Worker {
         write_json(&directory.join(SAVED_TASK), &described?)
     }
 
+    /// Collects what the new node needs besides CRIU's files. In the last hold of a move, also deletes the
+    /// container's conntrack entries.
     async fn describe_for_move(&self, task: TaskId) -> Result<SavedTask> {
         let network = self.moving_network()?;
         let mut hold: HoldRecord = read_json(&self.hold_file(task))?;
         hold.connections = network.list_connections(task).await?;
         if hold.number.is_some() {
-            // If a server is on this node, these entries would translate its answers a second time.
+            // The new node takes over the conntrack entries. If they stayed here, too, they would translate
+            // the answers of a server on this node a second time. They are stored first, so that `end_hold`
+            // can add them again.
             write_json(&self.hold_file(task), &hold)?;
             network.forget_connections(&hold.connections).await?;
         }
@@ -168,11 +188,13 @@ impl Worker {
         saved.context("cannot save its changed files")
     }
 
-    /// Lets a held container continue, unless its move is complete. Waits for the end of that move, however
-    /// long it takes: the container may run on the other node.
+    /// Ends the task's hold, if it has one: lets the container continue, unless it has moved to another node.
+    ///
+    /// If the hold has a move number, this function waits for the outcome of that move without a timeout,
+    /// because the container may run on the other node.
     pub(super) async fn end_hold(&self, task: TaskId) {
         let Ok(hold) = read_json::<HoldRecord>(&self.hold_file(task)) else { return };
-        if !self.wait_until(|| self.stays_after_hold(task, &hold)).await {
+        if self.wait_until(|| self.find_hold_outcome(task, &hold)).await == HoldOutcome::Unassigned {
             return;
         }
         while self.is_held(task)
@@ -185,22 +207,22 @@ impl Worker {
         let _ = fs::remove_file(self.hold_file(task));
     }
 
-    /// Returns whether a held container stays on this node, or `None` while that is undecided.
-    fn stays_after_hold(&self, task: TaskId, hold: &HoldRecord) -> Option<bool> {
+    /// Returns what happens to a held container, or `None` while that is undecided.
+    fn find_hold_outcome(&self, task: TaskId, hold: &HoldRecord) -> Option<HoldOutcome> {
         let Some(assigned) = self.assignment(task) else {
-            // The task was unassigned, and its runner kills the container. But an agent that has lost its
-            // database knows no assignment yet, and must wait for one.
+            // An agent that has lost its database knows no assignment at all yet, and must wait for one.
             let has_assignment = self.generation() != Generation::default();
-            return has_assignment.then_some(false);
+            return has_assignment.then_some(HoldOutcome::Unassigned);
         };
         let is_move_pending =
             assigned.moving.as_ref().is_some_and(|moving| Some(moving.number) == hold.number);
-        if is_move_pending { None } else { Some(true) }
+        if is_move_pending { None } else { Some(HoldOutcome::Continues) }
     }
 
     /// Undoes each part of a hold, also if another part fails.
     async fn continue_container(&self, task: TaskId, hold: &HoldRecord) -> Result<()> {
-        // This comes first, because it waits for CRIU, which must not see packets.
+        // Resuming waits until CRIU has ended. It comes before the network is unblocked, because no packets
+        // may arrive while CRIU works.
         let resumed = match self.change_pause(task, false).await {
             Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => Ok(()),
             resumed => resumed,
@@ -209,15 +231,16 @@ impl Worker {
         let translated = network.add_connections(task, &hold.connections).await;
         let unblocked = network.set_blocked(task, false).await;
         resumed?;
-        Ok(unblocked.and(translated)?)
+        unblocked?;
+        Ok(translated?)
     }
 
     /// Ends the holds of an earlier agent, and deletes the checkpoints of its moves.
     pub(in crate::worker) fn end_interrupted_moves(self: &Arc<Self>) {
-        let moved = fs::read_dir(self.moves_dir()).into_iter().flatten().flatten();
-        let moved = moved.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let entries = fs::read_dir(self.moves_dir()).into_iter().flatten().flatten();
+        let with_checkpoints = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let tasks: Vec<TaskId> = self.tasks.lock().keys().copied().collect();
-        let interrupted = tasks.into_iter().filter(|task| self.is_held(*task)).chain(moved);
+        let interrupted = tasks.into_iter().filter(|task| self.is_held(*task)).chain(with_checkpoints);
         for claim in interrupted.filter_map(|task| self.try_claim_for_move(task)) {
             tokio::spawn(claim.end());
         }
@@ -228,6 +251,8 @@ impl MoveClaim {
     /// Ends the task's hold if it has one, and deletes the checkpoints of its move.
     pub(super) async fn end(self) {
         let directory = self.worker.moves_dir().join(self.task.to_string());
+        // CRIU may be blocked on a pipe that a killed agent has left, and the hold cannot end until CRIU has
+        // ended.
         page_stream::close_leftovers(&directory.join(parts::FULL_CHECKPOINT));
         self.worker.end_hold(self.task).await;
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || remove_dir(&directory)).await {

@@ -11,8 +11,10 @@
 //! | `CheckFrozen` | old | confirms that the container has not run meanwhile |
 //!
 //! In between, the leader selects *parts* (directories, such as a checkpoint or the log), and copies each
-//! with the same steps as a volume. Unlike a step of a volume job, a step is not cancelled when the stream
-//! ends: the container must be in a known state then.
+//! with the same steps as a volume: the old node sends the changes in rounds, and the new node applies them.
+//!
+//! A step is not cancelled when the stream ends, because the container must be left in a known state. To
+//! *hold* a container is to pause it for CRIU (`departure.rs`).
 
 use std::io;
 use std::path::PathBuf;
@@ -40,17 +42,21 @@ use crate::worker::{Worker, stream_data};
 
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
+/// State of one node in the move of a task.
 struct Job {
     worker: Arc<Worker>,
     task: TaskId,
+    /// True on the new node.
     is_arriving: bool,
+    /// Replies to the leader.
     sender: mpsc::Sender<StreamData>,
     parts: Arc<Mutex<Parts>>,
     /// On the old node: the memory of the first checkpoint.
     first: Option<Arc<FirstPages>>,
-    /// On the new node: memory that is freed just before the restore.
+    /// On the new node: memory that was touched in advance ("warmed"). It is freed just before the restore,
+    /// which then gets pages without delay.
     warm_memory: Option<WarmMemory>,
-    /// Set once this node may get the task.
+    /// Set once the container is restored here, so that the leader may commit the move.
     is_restored: bool,
 }
 
@@ -79,14 +85,18 @@ impl Worker {
             is_restored: false,
         };
         let result = job.run(stream).await;
-        // The leader ends the move only when it has the result.
+        // `end` may wait for the outcome of the move, and the leader decides that only after it has this
+        // result. So `end` runs in the background.
         tokio::spawn(job.end(claim));
         result
     }
 
+    /// Checks that this node can take part in the move. The new node also waits until it has removed what an
+    /// earlier move of the task has left.
     async fn check_can_move(&self, task: TaskId, is_arriving: bool) -> Result<()> {
         let runtime = if is_arriving {
-            // The assignment names the runtime later.
+            // The task is not assigned here yet, so its runtime is unknown. `prepare_arrival` checks the
+            // actual one.
             Some(wharf_runtime::runtimes::EMBEDDED.to_owned())
         } else {
             self.prepared(task).context("the container does not run")?.runtime
@@ -110,22 +120,24 @@ impl Worker {
 }
 
 impl Job {
+    /// Takes the steps of the stream, and replies to each of them except `Updates`.
     async fn run(&mut self, stream: &mut Streaming<StreamData>) -> Result<()> {
-        let mut reply = Some(VolumeReply::default());
+        // The first reply tells the leader that the job is open.
+        self.send_reply(VolumeReply::default()).await;
         loop {
-            if let Some(reply) = reply.take() {
-                // If the leader has disconnected, the stream ends.
-                let _ = self
-                    .sender
-                    .send(stream_data(Data::VolumeReply(VolumeReply { done: true, ..reply })))
-                    .await;
-            }
             let Ok(Some(message)) = stream.message().await else { return Ok(()) };
             let Some(Data::VolumeStep(step)) = message.data else { continue };
             let needs_reply = !matches!(step.step, Some(Step::Updates(_)));
-            let result = Box::pin(self.take_step(step.step)).await?;
-            reply = needs_reply.then_some(result);
+            let reply = Box::pin(self.take_step(step.step)).await?;
+            if needs_reply {
+                self.send_reply(reply).await;
+            }
         }
+    }
+
+    async fn send_reply(&self, reply: VolumeReply) {
+        // If the leader has disconnected, `run` notices the end of the stream.
+        let _ = self.sender.send(stream_data(Data::VolumeReply(VolumeReply { done: true, ..reply }))).await;
     }
 
     async fn take_step(&mut self, step: Option<Step>) -> Result<VolumeReply> {
@@ -133,8 +145,8 @@ impl Job {
         match step {
             Some(Step::SendUpdates(round)) => {
                 let sender = self.sender.clone();
-                reply =
-                    self.use_parts(move |parts| parts.send_updates(&sender, !round.last.is_empty())).await?;
+                let is_last = !round.last.is_empty();
+                reply = self.use_parts(move |parts| parts.send_updates(&sender, is_last)).await?;
             }
             Some(Step::StartCopy(bytes)) => self.use_parts(move |parts| parts.start_copy(bytes)).await?,
             Some(Step::Updates(updates)) => self.use_parts(|parts| parts.apply_updates(updates)).await?,
@@ -172,29 +184,22 @@ impl Job {
                 self.wait_for_move(None).await?;
                 self.arrive(ArrivalStep::Prepare(self.find_part(TaskPart::Requirements))).await?;
             }
-            MoveStep::SaveFirst(_) => {
-                let directory = self.find_part(TaskPart::FirstCheckpoint);
-                // The checkpoint file will need this much page cache. If warming the memory fails, the pause
-                // only takes longer.
-                let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
-                let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
-                worker.hold(task, None).await?;
-                worker.save_for_move(task, &directory).await?;
-                worker.end_hold(task).await;
-                self.first = Some(run_blocking(move || FirstPages::read(&directory)).await?);
-            }
+            MoveStep::SaveFirst(_) => self.save_first().await?,
             MoveStep::Freeze(number) => {
-                // From now on, an assignment without this move means that the move has ended.
+                // The hold ends when the assignment lacks this move. So the move must have arrived in the
+                // assignment before the hold begins.
                 self.wait_for_move(Some(number)).await?;
                 worker.hold(task, Some(number)).await?;
             }
             MoveStep::SaveLast(_) => self.save_last().await?,
             MoveStep::CheckFrozen(_) => worker.check_still_held(task).await?,
             MoveStep::Restore(_) => {
+                // Free the warm memory, so that CRIU gets these pages.
                 let memory = self.warm_memory.take();
                 tokio::task::spawn_blocking(move || drop(memory));
                 self.arrive(ArrivalStep::Restore(self.find_part(TaskPart::LastCheckpoint))).await?;
-                // The old node deletes its files as soon as the move is complete.
+                // The old node deletes its files as soon as the move is complete, so they must be durable
+                // here.
                 self.sync().await?;
                 self.is_restored = true;
             }
@@ -204,32 +209,53 @@ impl Job {
     }
 
     /// Writes the selected part to the disk. For the first checkpoint, this is the last step before the
-    /// pause.
+    /// pause, so the memory for the restore is warmed at the same time.
     async fn sync_part(&mut self) -> Result<()> {
         let size = self.parts.lock().first_checkpoint_size.take();
-        let warm = run_blocking(move || size.map(WarmMemory::allocate).transpose());
-        let (synced, warm) = tokio::join!(self.use_parts(|parts| parts.sync()), warm);
-        // Without this memory, the restore only takes longer.
-        self.warm_memory = warm.ok().flatten().or(self.warm_memory.take());
+        let warming = run_blocking(move || size.map(WarmMemory::allocate).transpose());
+        let (synced, warmed) = tokio::join!(self.use_parts(|parts| parts.sync()), warming);
+        // A failure is ignored: without this memory, the restore only takes longer.
+        if let Ok(Some(memory)) = warmed {
+            self.warm_memory = Some(memory);
+        }
         synced
     }
 
+    /// Saves the first checkpoint, lets the container continue, and indexes the saved pages for `save_last`.
+    async fn save_first(&mut self) -> Result<()> {
+        let worker = self.worker.clone();
+        let task = self.task;
+        let directory = self.find_part(TaskPart::FirstCheckpoint);
+        // The checkpoint's files will need this much page cache, so that much memory is warmed. If that
+        // fails, the pause only takes longer.
+        let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
+        let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
+        // This hold has no move number, because the container continues whatever the outcome of the move.
+        worker.hold(task, None).await?;
+        worker.save_for_move(task, &directory).await?;
+        worker.end_hold(task).await;
+        self.first = Some(run_blocking(move || FirstPages::read(&directory)).await?);
+        Ok(())
+    }
+
+    /// Saves the last checkpoint of the held container, with its changed files. CRIU writes a full
+    /// checkpoint, from which the pages that the first checkpoint has are then omitted.
     async fn save_last(&mut self) -> Result<()> {
-        let first = self.first.clone().ok_or_else(unknown_step)?;
-        let last = self.find_part(TaskPart::LastCheckpoint);
-        let full = last.with_file_name(FULL_CHECKPOINT);
-        let streams = create_private_dir(&last)
-            .and_then(|()| create_private_dir(&full))
-            .and_then(|()| first.listen(&full));
-        let streams = streams?;
-        let (memory, files) = tokio::join!(
-            self.worker.save_for_move(self.task, &full),
-            self.worker.save_files(self.task, last.clone())
+        let first_pages = self.first.clone().ok_or_else(unknown_step)?;
+        let last_dir = self.find_part(TaskPart::LastCheckpoint);
+        let full_dir = last_dir.with_file_name(FULL_CHECKPOINT);
+        create_private_dir(&last_dir)?;
+        create_private_dir(&full_dir)?;
+        let pipes = first_pages.listen(&full_dir)?;
+        let (memory_saved, files_saved) = tokio::join!(
+            self.worker.save_for_move(self.task, &full_dir),
+            self.worker.save_files(self.task, last_dir.clone())
         );
-        // CRIU fails if a stream does, so the error of the stream is the cause.
-        let streamed = run_blocking(move || streams.finish()).await?;
-        memory.and(files)?;
-        run_blocking(move || pages::omit_unchanged(&full, streamed, &first, &last)).await
+        // An error of a pipe is returned first, because it is the cause if CRIU has failed, too.
+        let streamed = run_blocking(move || pipes.finish()).await?;
+        memory_saved?;
+        files_saved?;
+        run_blocking(move || pages::omit_unchanged(&full_dir, streamed, &first_pages, &last_dir)).await
     }
 
     /// Waits until the task's assignment has a move, with this number if one is given.
@@ -243,11 +269,13 @@ impl Job {
             .map_err(|_| anyhow!("the move has ended"))
     }
 
+    /// Lets the task's runner take a step on the new node (`arrival.rs`).
     async fn arrive(&self, step: ArrivalStep) -> Result<()> {
         let asked = self.worker.ask_runner(self.task, |result| ContainerRequest::Arrive(step, result)).await;
         asked.map_err(|_| anyhow!("the move has ended"))?
     }
 
+    /// Writes the file systems with the task's anonymous volumes and checkpoints to the disk.
     async fn sync(&self) -> Result<()> {
         let directories = [self.find_part(TaskPart::OwnVolumes), self.worker.moves_dir()];
         run_blocking(move || directories.iter().try_for_each(|directory| sync_file_system(directory))).await
@@ -257,6 +285,7 @@ impl Job {
         self.worker.find_part(self.task, part)
     }
 
+    /// Runs blocking work on the parts.
     async fn use_parts<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Parts) -> io::Result<T> + Send + 'static,
@@ -265,8 +294,10 @@ impl Job {
         run_blocking(move || work(&mut parts.lock())).await
     }
 
+    /// Cleans up after the job, whether it has succeeded or not.
     async fn end(self, claim: MoveClaim) {
-        // The task's runner deletes these too, but it may have done so before the last step.
+        // The move has failed, so its copies are deleted. The task's runner deletes them too, but may have
+        // done so before the last step wrote to them.
         if self.is_arriving && !self.is_restored {
             let directories = [TaskPart::OwnVolumes, TaskPart::Log].map(|part| self.find_part(part));
             let remove = move || directories.iter().try_for_each(|directory| remove_dir(directory));

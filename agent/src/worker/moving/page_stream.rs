@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
-/// Least number of pages of a file that is received through a pipe. Each pipe needs a thread.
+/// Least number of pages of a file that is received through a pipe. Each pipe needs a thread, which small
+/// files are not worth. Tests use smaller files.
 const MIN_STREAMED_PAGES: usize = if cfg!(test) { 460 } else { 4096 };
 /// Size of a pipe in bytes, the largest that needs no privilege.
 const PIPE_SIZE: i32 = 1 << 20;
@@ -43,7 +45,7 @@ pub(super) struct PageFile {
 impl PageFile {
     pub(super) fn map(file: &File) -> io::Result<Self> {
         let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-        // The kernel maps no empty range.
+        // The kernel refuses an empty range, so at least one byte is mapped.
         // SAFETY: the kernel chooses an unused address, and the descriptor is open.
         let address = unsafe {
             libc::mmap(
@@ -76,8 +78,9 @@ impl Drop for PageFile {
     }
 }
 
-/// Pages of one address space, in CRIU's order: runs of pages, each as a file and a range of bytes in it.
-pub(super) type Pages = Vec<(Arc<PageFile>, std::ops::Range<usize>)>;
+/// Content of one file `pages-*.img`, as a sequence of *runs* of consecutive pages. Each run is a range of
+/// bytes in a mapped file.
+pub(super) type Pages = Vec<(Arc<PageFile>, Range<usize>)>;
 
 /// Memory of the first checkpoint.
 pub(super) struct FirstPages {
@@ -114,10 +117,8 @@ impl FirstPages {
                 let file = PageFile::map(&File::open(directory.join(&name))?)?;
                 let pages = file.bytes().chunks(page_size);
                 if pages.len() >= MIN_STREAMED_PAGES {
-                    offsets.insert(
-                        name.clone(),
-                        pages.map(blake3::hash).zip((0..).step_by(page_size)).collect(),
-                    );
+                    let page_offsets = (0..).step_by(page_size);
+                    offsets.insert(name.clone(), pages.map(blake3::hash).zip(page_offsets).collect());
                 }
                 files.insert(name, Arc::new(file));
             }
@@ -125,24 +126,26 @@ impl FirstPages {
         Ok(Arc::new(FirstPages { directory: directory.to_owned(), files, offsets }))
     }
 
-    /// Creates pipes in the directory of the next checkpoint, where CRIU will write the large files of pages.
+    /// Creates a pipe in `directory` for each large file of pages, so that CRIU writes the last checkpoint
+    /// into them. Starts a thread that reads each pipe.
     pub(super) fn listen(self: &Arc<Self>, directory: &Path) -> io::Result<Streams> {
         let mut streams = Vec::new();
         for name in self.offsets.keys() {
             let path = directory.join(name);
             mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
-            // With both modes, the call does not wait for a reader.
+            // A pipe that is opened for both reading and writing does not wait for its other end.
             let writer = File::options().read(true).write(true).open(&path)?;
             // A smaller pipe is only slower.
             let _ = fcntl(&writer, FcntlArg::F_SETPIPE_SZ(PIPE_SIZE));
-            let first = self.clone();
-            let file = name.clone();
+            let first_pages = self.clone();
+            let file_name = name.clone();
             let mut pipe = File::open(&path)?;
             let new_pages = tempfile::tempfile_in(directory)?;
-            let receive = move || {
-                let received = first.receive(&file, &mut pipe, &new_pages);
-                // After an error, CRIU would wait for room in the pipe forever.
-                io::copy(&mut pipe, &mut io::sink()).and(received)
+            let receive = move || -> io::Result<Pages> {
+                let received = first_pages.receive(&file_name, &mut pipe, &new_pages);
+                // After an error, the rest is discarded, or CRIU would wait for room in the pipe forever.
+                io::copy(&mut pipe, &mut io::sink())?;
+                received
             };
             let thread = std::thread::Builder::new().name("pages".into()).spawn(receive)?;
             streams.push(Stream { name: name.clone(), writer, thread });
@@ -153,52 +156,112 @@ impl FirstPages {
     /// Reads the pages of the file `name` from `pipe`. Pages that the first checkpoint lacks are appended to
     /// `new_pages`. Returns where each run of pages is found.
     fn receive(&self, name: &str, pipe: &mut File, new_pages: &File) -> io::Result<Pages> {
-        let (first, offsets) =
+        let (first_file, offsets) =
             self.files.get(name).zip(self.offsets.get(name)).ok_or(io::ErrorKind::NotFound)?;
-        let old = first.bytes();
         let page_size = page_size();
-        let mut new = BufWriter::new(new_pages);
-        // Runs of pages: whether they are in the first checkpoint, and their range in that file or in
-        // `new_pages`.
-        let mut runs: Vec<(bool, std::ops::Range<usize>)> = Vec::new();
+        let mut matcher = PageMatcher {
+            first_bytes: first_file.bytes(),
+            offsets,
+            expected_offset: 0,
+            new_pages: BufWriter::new(new_pages),
+            new_length: 0,
+            runs: Vec::new(),
+        };
         let mut chunk = Vec::with_capacity(CHUNK_PAGES * page_size);
-        // Offset in the first checkpoint at which the next page is most likely found.
-        let mut expected = 0;
-        // Number of bytes in `new_pages`.
-        let mut stored = 0;
         while pipe.take((CHUNK_PAGES * page_size) as u64).read_to_end(&mut chunk)? > 0 {
-            let is_at = |offset: usize, pages: &[u8]| old.get(offset..offset + pages.len()) == Some(pages);
-            // A chunk that is unchanged as a whole is handled in one piece. Other chunks are handled page by
-            // page.
-            let is_same = is_at(expected, &chunk);
-            for pages in chunk.chunks(if is_same { chunk.len() } else { page_size }) {
-                let found = if is_same || is_at(expected, pages) {
-                    Some(expected)
-                } else {
-                    offsets.get(&blake3::hash(pages)).copied()
-                };
-                let start = found.unwrap_or(stored);
-                if found.is_none() {
-                    new.write_all(pages)?;
-                    stored += pages.len();
-                }
-                expected = found.unwrap_or(expected) + pages.len();
-                match runs.last_mut() {
-                    Some((is_old, run)) if *is_old == found.is_some() && run.end == start => {
-                        run.end += pages.len();
-                    }
-                    _ => runs.push((found.is_some(), start..start + pages.len())),
-                }
-            }
+            matcher.add_chunk(&chunk, page_size)?;
             chunk.clear();
         }
-        new.flush()?;
-        let new = Arc::new(PageFile::map(new_pages)?);
-        let locate = |(is_old, run)| {
-            let file = if is_old { first } else { &new };
-            (file.clone(), run)
+        matcher.new_pages.flush()?;
+        let new_file = Arc::new(PageFile::map(new_pages)?);
+        let locate = |run: Run| match run.source {
+            Source::FirstCheckpoint => (first_file.clone(), run.range),
+            Source::NewPages => (new_file.clone(), run.range),
         };
-        Ok(runs.into_iter().map(locate).collect())
+        Ok(matcher.runs.into_iter().map(locate).collect())
+    }
+}
+
+/// File that has the content of a received page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    FirstCheckpoint,
+    NewPages,
+}
+
+/// Received pages that are consecutive in one file.
+struct Run {
+    source: Source,
+    /// Range of bytes in that file.
+    range: Range<usize>,
+}
+
+/// Finds the received pages of one file in the first checkpoint, and stores those that it does not find.
+///
+/// If the first checkpoint has the pages `A B C D`, and `A B X D` is received, there are three runs: `A B` in
+/// the first checkpoint, `X` in the new pages, and `D` in the first checkpoint.
+struct PageMatcher<'a> {
+    /// The file in the first checkpoint.
+    first_bytes: &'a [u8],
+    /// Offset of each page in `first_bytes`, by its hash.
+    offsets: &'a HashMap<blake3::Hash, usize>,
+    /// Offset in `first_bytes` at which the next page is most likely found.
+    expected_offset: usize,
+    new_pages: BufWriter<&'a File>,
+    /// Number of bytes in `new_pages`.
+    new_length: usize,
+    runs: Vec<Run>,
+}
+
+impl PageMatcher<'_> {
+    /// Adds the next received pages.
+    fn add_chunk(&mut self, chunk: &[u8], page_size: usize) -> io::Result<()> {
+        // Most chunks are unchanged as a whole, and need only one comparison.
+        if self.is_at_expected_offset(chunk) {
+            self.add_known(self.expected_offset, chunk.len());
+            return Ok(());
+        }
+        for page in chunk.chunks(page_size) {
+            if self.is_at_expected_offset(page) {
+                self.add_known(self.expected_offset, page.len());
+            } else if let Some(&offset) = self.offsets.get(&blake3::hash(page)) {
+                self.add_known(offset, page.len());
+            } else {
+                self.add_new(page)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_at_expected_offset(&self, pages: &[u8]) -> bool {
+        self.first_bytes.get(self.expected_offset..self.expected_offset + pages.len()) == Some(pages)
+    }
+
+    /// Adds `length` bytes that the first checkpoint has at `offset`.
+    fn add_known(&mut self, offset: usize, length: usize) {
+        self.add_run(Source::FirstCheckpoint, offset..offset + length);
+        self.expected_offset = offset + length;
+    }
+
+    /// Stores a page that the first checkpoint lacks.
+    fn add_new(&mut self, page: &[u8]) -> io::Result<()> {
+        self.new_pages.write_all(page)?;
+        let start = self.new_length;
+        self.add_run(Source::NewPages, start..start + page.len());
+        self.new_length += page.len();
+        // The page has probably replaced the expected one, so that one is skipped.
+        self.expected_offset += page.len();
+        Ok(())
+    }
+
+    /// Extends the last run if `range` continues it, and otherwise begins a new run.
+    fn add_run(&mut self, source: Source, range: Range<usize>) {
+        match self.runs.last_mut() {
+            Some(last) if last.source == source && last.range.end == range.start => {
+                last.range.end = range.end
+            }
+            _ => self.runs.push(Run { source, range }),
+        }
     }
 }
 
@@ -206,6 +269,7 @@ impl Streams {
     /// Returns the received pages by the names of their files. CRIU must have ended. Blocks.
     pub(super) fn finish(self) -> io::Result<BTreeMap<String, Pages>> {
         let finish = |Stream { name, writer, thread }| {
+            // Without any writer, the thread reads the end of the pipe.
             drop(writer);
             Ok((name, thread.join().map_err(|_| io::Error::other("cannot receive the container's memory"))??))
         };

@@ -29,6 +29,7 @@ const PRESENT: u32 = 4;
 
 #[derive(Message)]
 struct Head {
+    /// Number in the name of the file `pages-*.img`.
     #[prost(uint32, required, tag = "1")]
     pages_id: u32,
 }
@@ -37,7 +38,7 @@ struct Head {
 struct Entry {
     #[prost(uint64, required, tag = "1")]
     address: u64,
-    /// Number of pages. CRIU 4.2 has a wider field for it.
+    /// Number of pages, unless `count` is present. CRIU has that wider field since version 4.2.
     #[prost(uint32, required, tag = "2")]
     short_count: u32,
     #[prost(uint32, optional, tag = "4")]
@@ -52,7 +53,7 @@ impl Entry {
     }
 }
 
-/// Ranges of one address space.
+/// Content of a file `pagemap-*.img`: the saved ranges of one address space.
 struct PageMap {
     head: Head,
     /// Ranges in the order of their addresses, each with its offset in the file of pages.
@@ -61,8 +62,32 @@ struct PageMap {
     size: u64,
 }
 
-/// Moves the checkpoint `full` to `target`, without the pages that `first` has at the same address.
-/// `streamed` has the content of the files that were pipes. Blocks.
+/// One address space of the earlier checkpoint.
+#[derive(Clone, Copy)]
+struct EarlierMemory<'a> {
+    map: &'a PageMap,
+    /// Content of its file of pages.
+    pages: &'a [u8],
+}
+
+/// Place of an address in a checkpoint.
+struct Location {
+    /// Offset in the file of pages; `None` if the page was not saved.
+    offset: Option<u64>,
+    /// Number of bytes from the address to the end of its range, or of its gap between two ranges.
+    length: u64,
+}
+
+impl Location {
+    /// Neither this address nor any higher one was saved.
+    const BEYOND_END: Location = Location { offset: None, length: u64::MAX };
+}
+
+/// Moves the checkpoint in the directory `full` to `target`, without the pages that the earlier checkpoint
+/// `first` has at the same address. Blocks.
+///
+/// Large files of pages were received through pipes (`page_stream.rs`). Their content is not in `full` but in
+/// `streamed`, by the file's name.
 pub(super) fn omit_unchanged(
     full: &Path,
     mut streamed: BTreeMap<String, Pages>,
@@ -80,10 +105,13 @@ pub(super) fn omit_unchanged(
                     vec![(pages.clone(), 0..pages.bytes().len())]
                 }
             };
-            let earlier = first.directory.join(&name);
-            let earlier = earlier.exists().then(|| PageMap::read(&earlier)).transpose()?;
-            let earlier =
-                earlier.as_ref().and_then(|map| Some((map, first.files.get(&map.pages_name())?.bytes())));
+            // A process that is newer than the earlier checkpoint has no map there.
+            let earlier_path = first.directory.join(&name);
+            let earlier_map = if earlier_path.exists() { Some(PageMap::read(&earlier_path)?) } else { None };
+            let earlier = earlier_map.as_ref().and_then(|earlier_map| {
+                let file = first.files.get(&earlier_map.pages_name())?;
+                Some(EarlierMemory { map: earlier_map, pages: file.bytes() })
+            });
             let mut out = BufWriter::new(File::create(target.join(map.pages_name()))?);
             let entries = map.write_changes(&pages, earlier, &mut out)?;
             out.flush()?;
@@ -120,7 +148,8 @@ impl PageMap {
         let mut map = PageMap { head: Head::decode(*head)?, ranges: Vec::new(), size: 0 };
         for message in entries {
             let entry = Entry::decode(*message)?;
-            // Fields that are not known here would be lost.
+            // In a full checkpoint, all pages are present. And a different length means that the message has
+            // fields that are unknown here, which would be lost when it is written again.
             if entry.flags() & PRESENT == 0 || entry.encoded_len() != message.len() {
                 return Err(unknown_format_error());
             }
@@ -134,24 +163,30 @@ impl PageMap {
         format!("pages-{}.img", self.head.pages_id)
     }
 
-    /// Returns the offset in the file of pages for `address`, or `None` if that page was not saved. Also
-    /// returns the number of bytes from `address` to the end of its range, or of its gap between ranges.
-    fn locate(&self, address: u64, page_size: u64) -> (Option<u64>, u64) {
+    /// Finds an address in this checkpoint.
+    fn locate(&self, address: u64, page_size: u64) -> Location {
         let end = |entry: &Entry| entry.address + entry.count_pages() * page_size;
-        match self.ranges.get(self.ranges.partition_point(|(entry, _)| end(entry) <= address)) {
+        // The first range that ends after the address either contains it, or follows its gap.
+        let index = self.ranges.partition_point(|(entry, _)| end(entry) <= address);
+        match self.ranges.get(index) {
             Some((entry, offset)) if entry.address <= address => {
-                (Some(offset + address - entry.address), end(entry) - address)
+                Location { offset: Some(offset + address - entry.address), length: end(entry) - address }
             }
-            Some((entry, _)) => (None, entry.address - address),
-            None => (None, u64::MAX),
+            Some((entry, _)) => Location { offset: None, length: entry.address - address },
+            None => Location::BEYOND_END,
         }
     }
 
-    /// Writes the `pages` to `out` that differ from the `earlier` ones, and returns the new ranges.
+    /// Writes those of this map's `pages` to `out` that differ from the `earlier` ones at the same address.
+    /// Returns the entries of the incremental map.
+    ///
+    /// `pages` consists of *runs*, slices whose boundaries are unrelated to those of the ranges. So the
+    /// memory is handled in *pieces*. A piece ends at the nearest boundary: of a range of this map, of a
+    /// range of the earlier map, or of a run.
     fn write_changes(
         &self,
         pages: &Pages,
-        earlier: Option<(&PageMap, &[u8])>,
+        earlier: Option<EarlierMemory<'_>>,
         out: &mut impl Write,
     ) -> io::Result<Vec<Entry>> {
         if pages.iter().map(|(_, run)| run.len() as u64).sum::<u64>() != self.size {
@@ -160,43 +195,89 @@ impl PageMap {
         let mut runs = pages.iter().filter_map(|(file, run)| file.bytes().get(run.clone()));
         let page_size = page_size();
         let mut entries = Vec::new();
-        let mut run = &[][..];
+        let mut rest_of_run: &[u8] = &[];
         for (range, _) in &self.ranges {
-            // Ranges are not joined, because they may belong to different mappings.
-            let mut address = range.address;
-            let first_entry = entries.len();
-            let end = address + range.count_pages() * page_size;
-            while address < end {
-                if run.is_empty() {
-                    run = runs.next().ok_or_else(unknown_format_error)?;
+            let end = range.address + range.count_pages() * page_size;
+            let mut writer = RangeWriter {
+                out: &mut *out,
+                first_entry: entries.len(),
+                entries: &mut entries,
+                address: range.address,
+                flags: range.flags,
+                page_size,
+            };
+            while writer.address < end {
+                if rest_of_run.is_empty() {
+                    rest_of_run = runs.next().ok_or_else(unknown_format_error)?;
                 }
-                // The next piece ends at the first boundary: of the earlier range, of this range, or of the
-                // run.
-                let (offset, length) =
-                    earlier.map_or((None, u64::MAX), |(map, _)| map.locate(address, page_size));
-                let piece_length = length.min(end - address).min(run.len() as u64) as usize;
-                let (new, rest) = run.split_at(piece_length);
-                run = rest;
-                let old = earlier
-                    .zip(offset)
-                    .and_then(|((_, old), offset)| old.get(offset as usize..)?.get(..new.len()));
-                // Most received pages point into the mapped file of the first checkpoint, and need no
-                // comparison. Other pieces with an earlier version are compared page by page.
-                let is_identical = old.is_some_and(|old| std::ptr::eq(old, new));
-                let step = if old.is_none() || is_identical { new.len() } else { page_size as usize };
-                for (start, new) in (0..).step_by(step).zip(new.chunks(step)) {
-                    let is_same = is_identical || old.is_some_and(|old| old[start..].starts_with(new));
-                    if !is_same {
-                        out.write_all(new)?;
+                let location = match earlier {
+                    Some(earlier) => earlier.map.locate(writer.address, page_size),
+                    None => Location::BEYOND_END,
+                };
+                let length = location.length.min(end - writer.address).min(rest_of_run.len() as u64) as usize;
+                let (piece, rest) = rest_of_run.split_at(length);
+                rest_of_run = rest;
+                let earlier_piece = match (earlier, location.offset) {
+                    (Some(earlier), Some(offset)) => {
+                        earlier.pages.get(offset as usize..).and_then(|bytes| bytes.get(..length))
                     }
-                    let flags = if is_same { Some(IN_PARENT) } else { range.flags };
-                    let can_extend = entries.len() > first_entry;
-                    add_pages(&mut entries, can_extend, address, new.len() as u64 / page_size, flags);
-                    address += new.len() as u64;
-                }
+                    _ => None,
+                };
+                writer.add_piece(piece, earlier_piece)?;
             }
         }
         Ok(entries)
+    }
+}
+
+/// Turns one range of the full checkpoint into entries for its changed and its unchanged pages.
+struct RangeWriter<'a, W> {
+    /// Receives the changed pages.
+    out: &'a mut W,
+    entries: &'a mut Vec<Entry>,
+    /// Index of this range's first entry. Earlier entries are never extended, because different ranges may
+    /// belong to different mappings.
+    first_entry: usize,
+    /// Address of the next page.
+    address: u64,
+    /// Flags of the range, which its changed pages keep.
+    flags: Option<u32>,
+    page_size: u64,
+}
+
+impl<W: Write> RangeWriter<'_, W> {
+    /// Adds the next pages. `earlier` is the content of the same addresses in the earlier checkpoint, if it
+    /// has them.
+    fn add_piece(&mut self, piece: &[u8], earlier: Option<&[u8]>) -> io::Result<()> {
+        let Some(earlier) = earlier else { return self.add_changed(piece) };
+        // Most pages that came through a pipe point into the mapped file of the earlier checkpoint, and need
+        // no comparison.
+        if std::ptr::eq(earlier, piece) {
+            self.add_entry(piece.len(), Some(IN_PARENT));
+            return Ok(());
+        }
+        let page_size = self.page_size as usize;
+        for (page, earlier_page) in piece.chunks(page_size).zip(earlier.chunks(page_size)) {
+            if page == earlier_page {
+                self.add_entry(page.len(), Some(IN_PARENT));
+            } else {
+                self.add_changed(page)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_changed(&mut self, pages: &[u8]) -> io::Result<()> {
+        self.out.write_all(pages)?;
+        self.add_entry(pages.len(), self.flags);
+        Ok(())
+    }
+
+    /// Describes the next `length` bytes in the entries.
+    fn add_entry(&mut self, length: usize, flags: Option<u32>) {
+        let can_extend = self.entries.len() > self.first_entry;
+        add_pages(self.entries, can_extend, self.address, length as u64 / self.page_size, flags);
+        self.address += length as u64;
     }
 }
 

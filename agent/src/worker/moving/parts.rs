@@ -1,5 +1,8 @@
-//! Copies the *parts* of a moving task: its checkpoints, its anonymous volumes, its log, and the requirements
-//! for its new node. Each part is a directory.
+//! Copies the *parts* of a task during its live migration. Each part is a directory:
+//!
+//! * the first checkpoint, and the last one, which has only the changes since the first
+//! * the task's anonymous volumes, and its log
+//! * the requirements, with which the new node checks that it can restore the container
 //!
 //! The leader selects one part at a time. On the old node, a `Scanner` sends the part's changes in rounds. On
 //! the new node, a `Replica` applies them. The methods of `Parts` block.
@@ -34,12 +37,13 @@ pub(super) struct Parts {
     directory: PathBuf,
     scanners: BTreeMap<TaskPart, Scanner>,
     replicas: BTreeMap<TaskPart, Replica>,
-    /// On the new node: the size of the first checkpoint in bytes, from the start of its copy until it is
-    /// taken.
+    /// On the new node: the size of the first checkpoint in bytes. `Job::sync_part` takes it, to warm that
+    /// much memory for the restore.
     pub(super) first_checkpoint_size: Option<u64>,
 }
 
 impl Worker {
+    /// Returns the directory of a part on this node.
     pub(super) fn find_part(&self, task: TaskId, part: TaskPart) -> PathBuf {
         let checkpoints = self.moves_dir().join(task.to_string());
         match part {
@@ -66,12 +70,13 @@ impl Parts {
         create_private_dir(&self.directory)?;
         let bytes =
             measure_tree(FileHandle::open_local(&self.directory, false)?).map_err(io::Error::other)?.bytes;
-        // A round ends when it cannot send.
-        self.scanners
-            .insert(self.selected, Scanner::new(self.directory.clone(), bytes, CancellationToken::new()));
+        // The token is never cancelled, because a round ends by itself when it cannot send any more.
+        let scanner = Scanner::new(self.directory.clone(), bytes, CancellationToken::new());
+        self.scanners.insert(self.selected, scanner);
         Ok(bytes)
     }
 
+    /// On the old node: sends one round of the selected part.
     pub(super) fn send_updates(
         &mut self,
         sender: &mpsc::Sender<StreamData>,
@@ -80,6 +85,7 @@ impl Parts {
         send_round(self.scanners.get_mut(&self.selected).ok_or_else(wrong_order_error)?, sender, is_last)
     }
 
+    /// On the new node: begins the copy of the selected part, if the disk has room for `bytes`.
     pub(super) fn start_copy(&mut self, bytes: u64) -> io::Result<()> {
         let parent = self.directory.parent().ok_or_else(wrong_order_error)?;
         create_private_dir(parent)?;
@@ -96,6 +102,7 @@ impl Parts {
         updates.updates.into_iter().try_for_each(|update| replica.send(update))
     }
 
+    /// On the new node: completes the copy, and compares it with the digest of the original.
     pub(super) fn finish_copy(&mut self, digest: &[u8]) -> io::Result<()> {
         self.replicas.remove(&self.selected).ok_or_else(wrong_order_error)?.finish(digest)
     }

@@ -19,7 +19,7 @@ pub(super) struct WarmMemory {
 }
 
 impl WarmMemory {
-    /// Uses at least this number of bytes. Blocks.
+    /// Maps at least this number of bytes, and writes to each page once. Blocks.
     pub(super) fn allocate(bytes: u64) -> io::Result<Self> {
         let length =
             usize::try_from(bytes.max(1)).ok().and_then(|bytes| bytes.checked_next_multiple_of(CHUNK_SIZE));
@@ -32,7 +32,7 @@ impl WarmMemory {
             return Err(io::Error::last_os_error());
         }
         let memory = WarmMemory { address: start as usize, length };
-        // Huge pages are freed much faster. A kernel without them uses small ones.
+        // Huge pages are freed much faster. A failure is ignored, because small pages work, too.
         let _ = memory.advise(0, length, libc::MADV_HUGEPAGE);
         // Child processes that the agent starts meanwhile must not inherit the mapping.
         memory.advise(0, length, libc::MADV_DONTFORK)?;

@@ -22,8 +22,9 @@ const NAME_PREFIX: &str = "name:";
 const MAX_HOSTS_BYTES: u64 = 1 << 20;
 
 impl Worker {
-    /// Replaces linked tasks in a container's extra hosts by their addresses. Omits links to names, which the
-    /// DNS server resolves. `attached` has the container's own networks.
+    /// Returns a container's extra hosts (pairs of name and address) for its hosts file. `task:ID` is
+    /// replaced by that task's address. Entries with `name:NAME` are omitted, because the DNS server resolves
+    /// them. `attached` has the container's own networks.
     ///
     /// # Errors
     /// If a linked task does not run. The container is not started then; a later start may succeed.
@@ -42,10 +43,10 @@ impl Worker {
         hosts.iter().filter(|(_, address)| !address.starts_with(NAME_PREFIX)).map(resolve).collect()
     }
 
-    /// Returns the address of a running task in a network that `attached` has too, or else in the node's
-    /// network.
+    /// Returns the address at which a container with the networks `attached` reaches the task `linked`: in a
+    /// network that they share, or else in the node's default network. Returns `None` unless that task runs.
     fn linked_address(&self, linked: TaskId, attached: Option<&Attachment>) -> Option<Ipv4Addr> {
-        // A container that does not run has no address.
+        // Only a running container has a first process.
         self.first_process(linked)?;
         let linked_attachment = self.find_attachment(linked)?;
         let own = attached.map(Attachment::network_addresses).unwrap_or_default();
@@ -66,16 +67,17 @@ impl Worker {
             }
             let attached = self.find_attachment(task.id);
             let Some(address) = self.linked_address(linked, attached.as_ref()) else { continue };
-            // The inner closure gets all names of a line as one text. The line of a link has a single name,
-            // so it can be compared.
+            // The inner closure gets all names of a line as one string. The line of a link has only one name,
+            // so a plain comparison works.
             self.change_hosts_file(task.id, |text| {
                 spec::replace_host_address(text, address, |name| names.contains(&name))
             });
         }
     }
 
-    /// Replaces the links of a running container, after a user has changed its extra hosts. Its hosts file
-    /// loses the removed links. New links with an address are only added at the next start.
+    /// Replaces the links of a running container, after a user has changed its extra hosts. Links to names
+    /// change at once in the DNS server, and removed entries leave the hosts file. New entries are only added
+    /// to that file at the next start.
     pub(in crate::worker) async fn replace_links(&self, before: &TaskAssignment, now: &TaskAssignment) {
         let (Ok(before), Ok(spec)) = (&before.container, &now.container) else { return };
         let links = find_named_links(&spec.extra_hosts);
@@ -103,7 +105,7 @@ impl Worker {
     }
 }
 
-/// Returns the extra hosts that stand for other names, with these names.
+/// Returns the links to names among the extra hosts: `("db", "name:postgres")` gives `("db", "postgres")`.
 pub(in crate::worker) fn find_named_links(hosts: &[(String, String)]) -> Vec<(&str, &str)> {
     let links = hosts.iter().filter_map(|(name, address)| Some((name, address.strip_prefix(NAME_PREFIX)?)));
     links.map(|(name, linked)| (name.as_str(), linked)).collect()

@@ -1,5 +1,6 @@
-//! Limits how many tasks are started or cleaned up at the same time. A slow task delays the others only for a
-//! limited time.
+//! Bounds the time for which a task holds a permit of a semaphore. The worker's semaphores limit how many
+//! tasks are started or cleaned up at the same time, so a slow task would otherwise delay the others
+//! indefinitely.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use tokio::time::timeout;
 /// processors, such as a file server, a plugin or a process that hangs.
 const MAX_HOLD_TIME: Duration = Duration::from_secs(20);
 
-/// Runs some work, and releases the permit when the work is done or has taken too long.
+/// Runs `work` to its end. If it takes longer than `MAX_HOLD_TIME`, the permit is released meanwhile.
+/// Otherwise, the caller keeps the permit.
 pub(in crate::worker) async fn run_with_permit<P, T>(
     permit: &mut Option<P>,
     work: impl Future<Output = T>,

@@ -1,4 +1,5 @@
-//! Connects a container to the namespaces of other tasks' containers on this node.
+//! Lets a container join the network, PID or IPC namespace of another task's container on this node, as with
+//! `network_mode: service:NAME`. That other task is the namespace's *owner*. The controller chooses it.
 
 use std::fs::{self, File};
 use std::io;
@@ -40,8 +41,10 @@ impl OpenNamespaces {
 }
 
 impl Runner {
-    /// Waits until the tasks run whose namespaces the container uses, and adds these namespaces to its spec.
-    /// Returns `None` if the task should stop.
+    /// Waits until the owners of the container's shared namespaces run, and adds these namespaces to the
+    /// prepared container's spec. The caller keeps the result until the container has started.
+    ///
+    /// Returns `None` if the task is told to stop while it waits.
     pub(in crate::worker) async fn join_namespaces(
         &mut self,
         task: &TaskAssignment,
@@ -61,7 +64,8 @@ impl Runner {
                     let action = format!("cannot use the namespaces of {service} (task {owner})");
                     return Some(Err(error.context(action)));
                 }
-                // The process may have ended meanwhile, and its id may belong to another process.
+                // The owner may have ended meanwhile, and `pid` may belong to another process by now. Then
+                // the wrong namespaces were opened, so the loop tries again.
                 let status = self.worker.components.runtime.status(&owner.to_string()).await;
                 if matches!(status, Ok(ContainerStatus::Running(started)) if started.pid == pid) {
                     break;
@@ -69,7 +73,8 @@ impl Runner {
                 self.wait_before_retry().await;
             }
         }
-        // Tasks that use the namespaces of this task read its record.
+        // Tasks that join the namespaces of this task read its stored spec in `join`, so the changes are
+        // stored.
         if !shares.is_empty()
             && let Some(prepared) = &self.prepared
             && let Err(error) = prepared.save(&self.worker.components.node_config.task_dir(self.id))
@@ -87,8 +92,8 @@ impl Runner {
         if let Some(pid) = find_pid() {
             return Some(pid);
         }
-        // Release the permit, so that other tasks can start meanwhile. This task then starts without a
-        // permit.
+        // The permit limits how many tasks start at the same time. It is released, so that other tasks can
+        // start meanwhile. This task then starts without a permit.
         self.permit = None;
         let text = format!("waiting for {service} (task {owner}) to run, to use its namespaces");
         self.set_status(Status::new(self.observed.state.unwrap_or(TaskState::Ready), text));
@@ -113,12 +118,13 @@ impl Runner {
         let node_config = &self.worker.components.node_config;
         let (Some(prepared), Ok(spec)) = (&mut self.prepared, &task.container) else { return Ok(()) };
         let container = &mut prepared.container;
-        let is_owner = |name: &Option<String>| name.as_deref() == Some(service);
-        if is_owner(&spec.shared_namespaces.network) {
+        let is_shared_with_service = |name: &Option<String>| name.as_deref() == Some(service);
+        if is_shared_with_service(&spec.shared_namespaces.network) {
             let owner_container =
                 PreparedContainer::load(&node_config.task_dir(owner)).map(|prepared| prepared.container);
             container.network = match &owner_container {
-                // Settings for networks of containers must not be applied to the node.
+                // The owner is in the node's network. That is stated explicitly, so that the runtime does not
+                // apply the settings for a container's network namespace to the node.
                 Some(ContainerSpec { network: Network::Host, .. }) => Network::Host,
                 // This path stays valid while the other task exists, and can be used by later commands in
                 // this container.
@@ -127,10 +133,10 @@ impl Runner {
             };
             use_names_of(container, owner_container, spec.hostname.is_some());
         }
-        if is_owner(&spec.shared_namespaces.pid) {
+        if is_shared_with_service(&spec.shared_namespaces.pid) {
             container.shared_namespaces.pid = Some(namespaces.open(pid, "pid")?);
         }
-        if is_owner(&spec.shared_namespaces.ipc) {
+        if is_shared_with_service(&spec.shared_namespaces.ipc) {
             container.shared_namespaces.ipc = Some(namespaces.open(pid, "ipc")?);
             // The clean-up of a task unmounts everything in this directory.
             let mount_point = node_config.task_dir(self.id).join(MAPPED_VOLUMES_DIR).join("shm");
@@ -152,13 +158,13 @@ impl Worker {
     }
 }
 
-/// Gives a container the host names and name servers of the container whose network namespace it uses. With
-/// `is_named`, the container keeps its own host name.
-fn use_names_of(container: &mut ContainerSpec, owner: Option<ContainerSpec>, is_named: bool) {
+/// Gives a container the hosts file, the name servers and the host name of the container whose network
+/// namespace it uses. It keeps its host name if it has configured one, or uses the node's.
+fn use_names_of(container: &mut ContainerSpec, owner: Option<ContainerSpec>, has_own_hostname: bool) {
     let Some(owner) = owner else { return };
     container.hosts_file = owner.hosts_file;
     container.resolv_conf_file = owner.resolv_conf_file;
-    if !is_named && !container.host_uts {
+    if !has_own_hostname && !container.host_uts {
         container.hostname = owner.hostname;
         container.hostname_file = owner.hostname_file;
     }
@@ -181,8 +187,9 @@ fn mount_shm(pid: i32, mount_point: &Path) -> io::Result<()> {
     Ok(move_mount(&tree, "", CWD, mount_point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
-/// Opens the mount at `/dev/shm`. Anything else at this path was put there by the container. A link could
-/// lead to its `/proc`, whose copy would lack the mounts that protect the kernel's settings.
+/// Opens `/dev/shm` in the owner's mount namespace, and fails unless it is a mount point. The owner may have
+/// put something else there. A symbolic link could lead to its `/proc`, and a copy of that mount would lack
+/// the mounts on top of it that protect the kernel's settings.
 fn open_shm() -> io::Result<OwnedFd> {
     let no_mount = || io::Error::other("it has no shared memory: remove `ipc: none` from that service");
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -25,10 +25,9 @@ use crate::tasks::next_step::Step;
 use crate::worker::Worker;
 use crate::worker::runner::Runner;
 
-/// Part of the time for the shutdown in which the controllers ask tasks to stop: one divided by this number.
+/// The wait for the controllers (phase 1) takes at most the shutdown time divided by this number.
 const RELEASE_DIVISOR: u32 = 2;
-/// Divisor of the shutdown time that gives its last part, in which the remaining containers are killed and
-/// their ends are reported.
+/// The shutdown time divided by this number is reserved for the last two phases.
 const KILL_DIVISOR: u32 = 20;
 /// Status message of a task that the agent has stopped because the machine shuts down. The task counts as
 /// failed, whatever its exit code, as it should have continued to run.
@@ -43,17 +42,26 @@ struct RunningTask {
 }
 
 impl Worker {
-    /// Stops all containers, and starts no others. Each group of containers gets an equal part of the
-    /// remaining time, however long the previous groups took.
+    /// Stops all containers within `time`, and starts no others.
     pub async fn shut_down(&self, time: Duration) {
         let deadline = Instant::now() + time;
         let kill_time = deadline - time / KILL_DIVISOR;
         let running_tasks = self.running_tasks();
         tracing::info!(containers = running_tasks.len(), "the machine shuts down: stopping containers");
-        // From now on, nothing starts. Controllers do not move standalone containers, which stop at once.
-        let released = running_tasks.iter().filter(|task| !task.is_standalone).map(|task| task.id).collect();
-        self.stop_later.send_replace(Some(released));
+        // From now on, nothing starts. The tasks of services wait for the controllers. Standalone containers
+        // stop at once, because nothing replaces them.
+        let service_tasks =
+            running_tasks.iter().filter(|task| !task.is_standalone).map(|task| task.id).collect();
+        self.stop_later.send_replace(Some(service_tasks));
         self.wait_for_release(time / RELEASE_DIVISOR).await;
+        self.stop_in_dependency_order(kill_time).await;
+        self.kill_remaining(kill_time, deadline).await;
+        self.store_ends(deadline).await;
+    }
+
+    /// Stops the running tasks group by group. Each group gets an equal part of the time that is left until
+    /// `kill_time`.
+    async fn stop_in_dependency_order(&self, kill_time: Instant) {
         let running_tasks = self.running_tasks();
         let mut stop_later: BTreeSet<TaskId> = running_tasks.iter().map(|task| task.id).collect();
         let groups = group_by_dependency(running_tasks);
@@ -74,14 +82,24 @@ impl Worker {
         }
         // Stop containers that were being started, too.
         self.stop_later.send_replace(Some(BTreeSet::new()));
+    }
+
+    /// Kills the containers that still run at `kill_time`, and waits for their end until `deadline`.
+    async fn kill_remaining(&self, kill_time: Instant, deadline: Instant) {
         let wait_for_all = || self.wait_until(|| self.running_tasks().is_empty().then_some(()));
         if timeout_at(kill_time, wait_for_all()).await.is_err() {
-            // systemd would send SIGTERM, which their shims ignore, and wait another 90 seconds.
+            // If they were left to systemd, it would send SIGTERM, which their shims ignore, and wait another
+            // 90 seconds.
             tracing::warn!("some containers did not stop in time: killing them");
             join_all(self.running_tasks().iter().map(|task| self.kill_for_shutdown(task.id))).await;
-            // The reports below say which ones have ended.
+            // After a timeout, the tasks that have ended are reported all the same.
             let _ = timeout_at(deadline, wait_for_all()).await;
         }
+    }
+
+    /// Waits until the controllers have stored how the tasks have ended, at most until `deadline`. Then
+    /// writes the agent's database to the disk.
+    async fn store_ends(&self, deadline: Instant) {
         // Successors on other nodes may wait for these reports.
         let reports = self.reports();
         let reported = async {
@@ -103,8 +121,8 @@ impl Worker {
         }
     }
 
-    /// Waits until the controllers have stopped all tasks that they can move. Returns early when there is no
-    /// session, or if the controllers do not stop the tasks of nodes that shut down.
+    /// Waits up to `time` until the controllers have stopped all tasks of services. Returns early when there
+    /// is no session, or if the controllers do not stop the tasks of nodes that shut down.
     async fn wait_for_release(&self, time: Duration) {
         let all_stopped =
             self.wait_until(|| self.running_tasks().iter().all(|task| task.is_standalone).then_some(()));
@@ -148,8 +166,8 @@ impl Worker {
     }
 }
 
-/// Groups tasks that can stop at the same time. A group contains no service on which a service of a later
-/// group depends.
+/// Groups the tasks that can stop at the same time, in the order of their stops. If `web` depends on `api`,
+/// and `api` on `db`, the groups are `[web]`, `[api]` and `[db]`.
 fn group_by_dependency(mut running_tasks: Vec<RunningTask>) -> Vec<Vec<TaskId>> {
     let mut groups = Vec::new();
     while !running_tasks.is_empty() {
@@ -157,7 +175,7 @@ fn group_by_dependency(mut running_tasks: Vec<RunningTask>) -> Vec<Vec<TaskId>> 
             running_tasks.iter().flat_map(|task| task.depends_on.clone()).collect();
         let (mut group, mut remaining): (Vec<RunningTask>, Vec<RunningTask>) =
             running_tasks.into_iter().partition(|task| !dependencies.contains(&task.service));
-        // These services depend on each other, which controllers reject. Stop them all.
+        // The remaining services form a cycle of dependencies, which controllers reject. They stop together.
         if group.is_empty() {
             std::mem::swap(&mut group, &mut remaining);
         }

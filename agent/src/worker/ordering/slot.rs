@@ -12,18 +12,24 @@ use crate::worker::Worker;
 use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
 
+/// Task that has a slot, because it may still have processes.
+struct SlotHolder {
+    id: TaskId,
+    name: String,
+}
+
 impl Worker {
-    /// Gives a task its slot. Fails with the id and name of another task of the slot that may still have
-    /// processes. It does not matter whether that task should stop: a slot has one writer, whatever a
-    /// controller assigns.
-    fn try_claim_slot(&self, task: TaskId, writer: &SlotWriter) -> Result<(), (TaskId, String)> {
+    /// Gives a task its slot, or returns the other task that holds it. It does not matter whether that task
+    /// should stop: a slot has one writer, whatever a controller assigns.
+    fn try_claim_slot(&self, task: TaskId, writer: &SlotWriter) -> Result<(), SlotHolder> {
         let mut tasks = self.tasks.lock();
-        let previous = tasks.iter().find_map(|(id, entry)| {
-            let current = entry.writer.as_ref().filter(|current| current.is_same_slot(writer))?;
-            (*id != task).then(|| (*id, current.name.clone()))
-        });
-        if let Some(previous) = previous {
-            return Err(previous);
+        for (id, entry) in tasks.iter() {
+            if let Some(other) = &entry.writer
+                && other.is_same_slot(writer)
+                && *id != task
+            {
+                return Err(SlotHolder { id: *id, name: other.name.clone() });
+            }
         }
         if let Some(entry) = tasks.get_mut(&task) {
             entry.writer = Some(writer.clone());
@@ -50,9 +56,12 @@ impl Runner {
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut last_text = String::new();
         loop {
+            // Listen before the attempt, so that a release right after it is not missed.
             let mut changed = pin!(worker.task_changed.notified());
             changed.as_mut().enable();
-            let Err((previous, name)) = worker.try_claim_slot(self.id, &writer) else { return true };
+            let Err(SlotHolder { id: previous, name }) = worker.try_claim_slot(self.id, &writer) else {
+                return true;
+            };
             let reason = worker.status(previous).map(|status| status.message).unwrap_or_default();
             let mut text = format!(
                 "waiting for {name} (task {previous}) to end: it may still write to the same volumes"
