@@ -1,4 +1,5 @@
-//! The way of a call from a client to the state: authentication, authorization and the audit trail.
+//! Authentication, authorization and the audit trail: everything between a client's call and the replicated
+//! state.
 //!
 //! * [`gate`]: identifies the caller of each gRPC call, and forwards the call to the leader if necessary
 //! * `call`: checks each command against roles, permits and quotas; `write_request`: idempotent writes

@@ -1,6 +1,9 @@
-//! Steps of all tasks, in their order: `prepare`, `start`, `monitor`, `drain` (before a stop), `cleanup`.
-//! `hooks` runs a service's commands after the start and before the stop. `command` starts a task that is
-//! only a command in another task's container.
+//! Steps that a task goes through on its node, in their order: `prepare`, `start`, `monitor`, `drain` (before
+//! a stop), `cleanup`.
+//!
+//! * `hooks`: runs a service's commands after the start and before the stop
+//! * `command`: starts a task that is only a command in another task's container
+//! * `at_most_once`: keeps a task that must not be restarted from starting twice
 
 mod at_most_once;
 pub(super) mod cleanup;

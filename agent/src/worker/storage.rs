@@ -1,8 +1,16 @@
-//! Mounts and volumes of containers. `new_volumes` belong to tasks that have not started, `mounted_volumes`
-//! have their data on other file systems, and `directories` are bind mounts with data of this node. A
-//! `volume_job` moves, copies or restores the data of a volume. `project_directories` are volumes that also
-//! get the files of a project. `legacy_transfer` moves volumes if the other agent or the controllers are
-//! older.
+//! Mounts and volumes of containers.
+//!
+//! * `mounts`, `bind_mounts`, `tmpfs_modes`: create the mounts of a container
+//! * `named_volumes`: directories of volumes; `volume_inventory`, `volume_sizes`: list and measure them;
+//!   `volume_limits`: their size limits
+//! * `new_volumes`: removes the volumes of tasks that never started
+//! * `mounted_volumes`, `plugin_volumes`, `csi_volumes`: volumes whose data is on other file systems
+//! * `standby_volumes`: volumes that are replicated to a second node
+//! * `project_mounts`, `project_directories`: read-only and writable mounts of a Compose project's files
+//! * `directories`: bind mounts whose data only this node has
+//! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
+//!   `volume_transfer`
+//! * `legacy_transfer`: moves a volume if the other agent or the controllers are older
 
 pub(super) mod bind_mounts;
 mod csi_volumes;

@@ -9,7 +9,8 @@
 //! * `queue`: collects refusals, so that a flood of them causes few writes
 //! * `commit`: commits entries, through the leader if this controller is a follower
 //!
-//! The feature `audit_log` reads and exports the entries.
+//! The module `features::audit_log` reads and exports the entries. The *gate* is the middleware in front of
+//! all gRPC services.
 
 mod commit;
 mod interactions;
@@ -38,8 +39,8 @@ use wharf_identity::{Identity, Role};
 
 /// Longest name in an entry, in bytes.
 const MAX_NAME_BYTES: usize = 256;
-/// Actions that begin before their entry is committed if the controllers' disks are full, because they free
-/// space or save data.
+/// Actions that may begin without a committed entry if the controllers' disks are full, because they free
+/// space or save data. Their entries are queued.
 const EMERGENCY_ACTIONS: [&str; 5] =
     ["cluster.backup", "controller.transfer-leadership", "image.prune", "task.kill", "task.stop"];
 /// Header that marks a refusal which its handler has already recorded. The gate records unmarked refusals,
@@ -59,8 +60,8 @@ pub(crate) fn describe(action: &str, object: impl Into<String>) -> AuditEntry {
 /// Returns the entry for a command that is about to be proposed in this state, without its caller.
 pub(crate) fn describe_command(state: &State, command: &Command) -> AuditEntry {
     let mut entry = command.describe(state);
-    // The state machine has no parser for URLs. Only the origin is recorded, because the rest can contain a
-    // key.
+    // The URL is added here, because the state machine has no parser for URLs. Only its origin is recorded,
+    // because the rest can contain a key.
     if let Command::SetAuditServer { server: Some(server) } = command
         && let Ok(url) = reqwest::Url::parse(&server.url)
     {
@@ -76,11 +77,12 @@ pub(crate) fn attribute(mut entry: AuditEntry, user: &str, address: IpAddr) -> A
         entry.address = address.to_canonical().to_string();
     }
     limit(&mut entry.user, MAX_NAME_BYTES);
-    // The lists of a refused request can be of any length.
+    // The other texts can be lists of names. A refused request has passed no validation, so its lists can be
+    // of any length, and get a lower limit.
     let list_bytes = if entry.result == AuditResult::Refused { MAX_NAME_BYTES } else { MAX_DETAIL_BYTES };
-    [&mut entry.stack, &mut entry.object, &mut entry.detail]
-        .into_iter()
-        .for_each(|text| limit(text, list_bytes));
+    for text in [&mut entry.stack, &mut entry.object, &mut entry.detail] {
+        limit(text, list_bytes);
+    }
     entry
 }
 
@@ -95,7 +97,8 @@ fn limit(text: &mut String, bytes: usize) {
     }
 }
 
-/// Returns the name of a certificate's holder in entries.
+/// Returns the name of a certificate's holder for entries: the node's name for an agent, the account's name
+/// for a user, and otherwise the role and id in the certificate.
 pub(crate) fn name_identity(state: &State, identity: &Identity) -> String {
     let name = match identity.role {
         Role::Agent => identity.id.parse().ok().map(|id| format!("node {}", state.node_name(id))),
@@ -154,8 +157,9 @@ pub(crate) async fn record_or_queue(core: &Core, entry: AuditEntry) {
     }
 }
 
-/// Records the failure of a request, and returns its error. The text of the error is not recorded, because it
-/// can quote values.
+/// Records the failure of a request, and returns its error with `RECORDED_HEADER`. The text of the error is
+/// not recorded, because it can quote values. `Unavailable` is not recorded at all, because the client
+/// repeats the request.
 pub(crate) fn record_failure(
     core: &Core,
     entry: AuditEntry,
@@ -163,7 +167,6 @@ pub(crate) fn record_failure(
     mut status: Status,
 ) -> Status {
     let result = match status.code() {
-        // The client repeats the request.
         Code::Unavailable => return status,
         Code::PermissionDenied | Code::Unauthenticated => AuditResult::Refused,
         Code::NotFound => AuditResult::NotFound,
@@ -175,9 +178,10 @@ pub(crate) fn record_failure(
     status
 }
 
-/// Records a login. `method` is how the caller has tried to log in, such as `token`. `outcome` is the name of
-/// the account, or a name and the refusal. That name is empty unless the caller has proved it, because
-/// unverified input may be a secret.
+/// Records a login. `method` is how the caller has tried to log in, such as `token`.
+///
+/// `outcome` is the name of the account after a success, and a name with the error after a failure. That name
+/// must be empty unless the caller has proved it, because unverified input may be a secret.
 pub(crate) async fn record_login(
     core: &Core,
     address: IpAddr,
@@ -187,7 +191,9 @@ pub(crate) async fn record_login(
     let entry = describe("login", method);
     match outcome {
         Ok(account) => record_or_queue(core, attribute(entry, account, address)).await,
-        Err((name, status)) => drop(record_failure(core, entry, (name, address), status.clone())),
+        Err((name, status)) => {
+            record_failure(core, entry, (name, address), status.clone());
+        }
     }
 }
 
@@ -201,7 +207,8 @@ pub(crate) fn record_refused_call(
 ) -> Status {
     let identity = || caller.identity().map(|identity| name_identity(&core.published.state(), identity));
     let user = actor.map(|actor| actor.name.to_string()).or_else(identity).unwrap_or_default();
-    // Anybody can send any path, and must not be able to write texts into the log with it.
+    // Anybody can send any path, and must not be able to write texts into the log with it. So its last part
+    // is recorded only if it looks like the name of a method.
     let method = path
         .rsplit('/')
         .next()

@@ -2,6 +2,10 @@
 //!
 //! `Call::propose` checks a command against the client's roles, permits and quotas, attaches its audit entry,
 //! and proposes it to Raft. Every command that a client causes is checked here, in its final form.
+//!
+//! The *gate*, the middleware in front of all gRPC services, has identified the client before. In a
+//! *delegated* call, the leader itself is the client, and acts in the name of a user, for example to deploy
+//! from Git.
 
 use std::{collections::BTreeMap, ops::Deref, pin::Pin, sync::Arc};
 
@@ -44,10 +48,11 @@ pub fn refuse(refusal: Refusal) -> Status {
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) core: Arc<Core>,
+    /// Name and rights of the client.
     pub(crate) actor: Actor,
     /// Span of the client, if it is part of a trace.
     pub(crate) trace: Option<SpanContext>,
-    /// `None` for the users of a node's own Docker socket.
+    /// Certificate and connection of the client; `None` for the users of a node's own Docker socket.
     pub(crate) caller: Option<Caller>,
 }
 
@@ -73,6 +78,7 @@ impl Call {
     /// Returns the client in the form in which the cluster stores it, to act in its name later.
     pub(crate) fn to_delegate(&self) -> Delegate {
         let account = self.actor.account.as_deref().map(str::to_owned);
+        // A client without an account has an admin's certificate, and is stored by that certificate's id.
         let admin = match (&account, self.caller.as_ref().and_then(Caller::identity)) {
             (None, Some(identity)) => identity.id.clone(),
             _ => String::new(),
@@ -80,6 +86,7 @@ impl Call {
         Delegate { name: self.actor.name.to_string(), account, admin }
     }
 
+    /// Returns the purpose of a delegated call, or `None` for other calls.
     pub(crate) fn find_delegation(&self) -> Option<&Delegation> {
         self.caller.as_ref()?.delegation()
     }
@@ -109,7 +116,8 @@ impl Call {
     /// result.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let state = self.published.state();
-        // No lock is needed if the client is an admin and the cluster has no quotas.
+        // The lock below protects checks that depend on other writes. An admin's command in a cluster without
+        // quotas has none. If its check fails, the path below records the refusal.
         if self.rights().is_admin()
             && state.quotas().next().is_none()
             && check_command(&state, self.rights(), &command).is_ok()
@@ -117,8 +125,9 @@ impl Call {
             drop(state);
             return self.propose_audited(request, command).await;
         }
-        // Without the lock, two requests could both pass the check for the rest of a quota, or for the same
-        // free name. A spawned task holds the lock, because the proposal continues if the client disconnects.
+        // Checks and proposals run one at a time. Otherwise, two requests could both pass the check for the
+        // rest of a quota, or for the same free name. A spawned Tokio task holds the lock, because the
+        // proposal continues if the client disconnects.
         let lock = self.checked_writes.clone().lock_owned().await;
         let call = self.clone();
         let proposal = tokio::spawn(async move {
@@ -129,23 +138,29 @@ impl Call {
         proposal.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?
     }
 
+    /// Checks and proposes a command, while the caller holds the lock `checked_writes`.
     async fn check_and_propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let view = self.published.view();
         // A retry returns the stored result. Its first attempt may have changed what the check depends on.
         if let Some(outcome) = view.state.request_outcome(request) {
             return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
         }
-        // The permission checks let a command pass if the state machine would reject it now. Such a command
-        // must not be proposed, because it could succeed unchecked in a later state. So it is also tried on
-        // this state.
-        let checked = self.check(&view.state, &command).and_then(|()| {
-            derive_events(&view.state, &command).map(drop).map_err(|error| WriteError::Rejected(error).into())
-        });
-        checked
-            .map_err(|status| self.record_failure(audit::describe_command(&view.state, &command), status))?;
+        if let Err(status) = self.check_and_try(&view.state, &command) {
+            return Err(self.record_failure(audit::describe_command(&view.state, &command), status));
+        }
         self.propose_audited(request, command).await
     }
 
+    /// Checks a command, and also tries it on `state` without applying it.
+    ///
+    /// The permission checks let a command pass if the state machine would reject it now. Such a command must
+    /// not be proposed, because it could succeed unchecked in a later state.
+    fn check_and_try(&self, state: &State, command: &Command) -> Result<(), Status> {
+        self.check(state, command)?;
+        derive_events(state, command).map(drop).map_err(|error| WriteError::Rejected(error).into())
+    }
+
+    /// Proposes a command that has passed the checks, together with its audit entry, and traces it.
     async fn propose_audited(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let entry = {
             let state = self.published.state();
@@ -153,6 +168,7 @@ impl Call {
                 .then(|| Box::new(self.attribute(audit::describe_command(&state, &command))))
         };
         let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
+        // A delegated deployment can wrap its command, so that its cause is recorded in the same Raft entry.
         let command = match self.find_delegation().and_then(|delegation| delegation.enclose.as_ref()) {
             Some(enclose) if matches!(command, Command::ApplyStack { .. }) => enclose(command),
             _ => command,

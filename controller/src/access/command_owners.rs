@@ -1,5 +1,7 @@
-//! Owners of the commands that clients run in containers. A command outlives its connection, so its node
-//! remembers the owner, and asks whether it still has access.
+//! Ends the commands that a client runs in containers (`docker exec`) when the client loses access.
+//!
+//! A command can outlive its connection. So its node stores a text that names the client, the command's
+//! *owner*, and the leader checks whether that owner still has access.
 
 use crate::access::gate::{Actor, Caller};
 use wharf_cluster::{
@@ -8,7 +10,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the owner of a client's commands. A container with an admin certificate's rights has no owner.
+/// Returns the owner of a client's commands: `account ID`, or `admin ID` for an admin's certificate. Returns
+/// `None` if the client is a container that acts without an account.
 pub(crate) fn name_owner(caller: &Caller, actor: &Actor) -> Option<String> {
     match (&actor.account, caller.identity()) {
         (Some(account), _) => Some(format!("account {account}")),
@@ -22,13 +25,13 @@ pub(crate) fn name_owner(caller: &Caller, actor: &Actor) -> Option<String> {
 pub(crate) fn has_lost_access(state: &State, owner: &str, task: &Task) -> bool {
     match owner.split_once(' ') {
         Some(("admin", id)) => state.is_revoked(HolderRole::Admin, id),
-        Some(("account", id)) => state.account(id).is_none_or(|(_, account)| {
-            state.service(task.service).is_some_and(|service| {
-                let stack = find_service_owner(&service.name, &service.spec);
-                !Rights::of_account(state, account).allows(Action::Exec, stack)
-            })
-        }),
-        // A newer leader may have named the owner.
+        Some(("account", id)) => {
+            let Some((_, account)) = state.account(id) else { return true };
+            let Some(service) = state.service(task.service) else { return false };
+            let stack = find_service_owner(&service.name, &service.spec);
+            !Rights::of_account(state, account).allows(Action::Exec, stack)
+        }
+        // A leader of a newer version may have used a form that is unknown here, so the command continues.
         _ => false,
     }
 }

@@ -1,6 +1,8 @@
-//! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the
-//! gate like the calls of `wharf`, so the user's current roles, permits and quotas apply, and the audit log
-//! names the user.
+//! In-process client with which the leader acts in the name of a user, for work that the user has set up
+//! earlier, such as deployments from Git.
+//!
+//! Its calls pass the gate (the middleware in front of all gRPC services) like the calls of `wharf`. So the
+//! user's current roles, permits and quotas apply, and the audit log names the user.
 
 use std::{convert::Infallible, fmt, sync::Arc};
 
@@ -21,18 +23,19 @@ pub(crate) struct Delegation {
     /// Wraps an `ApplyStack` that has passed the checks, so that the change and the record of its cause are
     /// committed in one Raft entry.
     pub(crate) enclose: Option<Enclosure>,
-    /// Set if the calls deploy a preview. They then have no role in another stack.
+    /// Set if the calls deploy a preview. Their rights are then confined to the preview's stack.
     pub(crate) preview: Option<Preview>,
 }
 
-/// Stack that is deployed from a branch of a Git source.
+/// Stack that is deployed from a branch of a Git repository.
 pub(crate) struct Preview {
+    /// Name of the *source*: the cluster's settings for deployments from that repository.
     pub(crate) source: Arc<str>,
     pub(crate) stack: String,
 }
 
 impl Delegation {
-    /// Returns the purpose of calls whose commands stay as they are.
+    /// Returns a purpose with only a note: commands are not wrapped, and rights are not confined.
     pub(crate) fn new(note: impl Into<String>) -> Self {
         Delegation { note: note.into(), enclose: None, preview: None }
     }

@@ -1,9 +1,13 @@
-//! The gate is the middleware in front of all gRPC services: it identifies the caller, checks whether the
-//! caller's role allows the call, and selects the controller that handles it.
+//! The gate is the middleware in front of all gRPC services. It works on HTTP messages before they are
+//! decoded, so all services and methods are checked in one place. For each call, it:
 //!
-//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place.
-//! For a client, it also finds the account's roles (`actor`), and ends streams when they shrink
-//! (`revocation`). Handlers decide by these roles.
+//! 1. finds the method's rule (`rules`), and identifies the *caller* (`caller`);
+//! 2. checks that the rule allows this caller. For a client, it also finds the *actor*: the client's name and
+//!    roles, by which the handlers decide (`actor`);
+//! 3. throttles calls that need no certificate, such as logins;
+//! 4. runs the call here, or forwards it to the leader (`forward`);
+//! 5. records a refusal in the audit log;
+//! 6. ends the call's streams if the client later loses rights (`revocation`).
 
 mod actor;
 mod caller;
@@ -59,7 +63,7 @@ pub struct Gate<S> {
 struct Throttles {
     /// Calls that need no certificate.
     logins: Throttle,
-    /// Refusals in the log. The audit log counts all of them.
+    /// Warnings about refused calls in the controller's own log. The audit log counts all refusals.
     warnings: Throttle,
 }
 
@@ -111,6 +115,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 Ok(admitted) => admitted,
                 Err(status) => {
                     let response = status.into_http();
+                    // The metrics get no path here, because a refused caller can have sent any path.
                     record_call(None, response.headers(), started.elapsed());
                     return Ok(response);
                 }
@@ -123,14 +128,16 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 }
                 _ => None,
             };
-            let create_check =
+            // Only clients have an actor, and so a check of their rights.
+            let create_rights_check =
                 || Some(RightsCheck::new(core.clone(), caller.clone(), actor.as_ref()?.rights.clone()));
-            let check = create_check();
-            // A client that does not read the response must not be able to keep typing into a shell.
+            let rights_check = create_rights_check();
+            // The check of the response only runs while the client reads it. So the input of a bidirectional
+            // stream gets its own check, or a client could keep typing into a shell by not reading.
             if rule.handler == Handler::LeaderStream
-                && let Some(check) = create_check()
+                && let Some(input_check) = create_rights_check()
             {
-                request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
+                request = request.map(|body| CheckedBody::wrap(body, Direction::Request, input_check));
             }
             // Refusals are recorded by the controller that first receives the call, except that handlers of
             // calls without a certificate record their own.
@@ -140,7 +147,9 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 Callers::Certificates(_) => caller.identity().cloned(),
                 _ => None,
             };
-            let check_again = || match (&check, &certificate) {
+            // Before each attempt of a call to the leader, the forwarder checks that the caller still has
+            // access.
+            let check_again = || match (&rights_check, &certificate) {
                 (Some(check), _) => check.check(),
                 (None, Some(identity)) => check_not_revoked(&core.published.state(), identity),
                 (None, None) => Ok(()),
@@ -164,7 +173,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 finish_login(&peer, permit, uri.path(), response.headers());
             }
             record_call(Some(uri.path()), response.headers(), started.elapsed());
-            Ok(match check {
+            Ok(match rights_check {
                 Some(check) => response.map(|body| CheckedBody::wrap(body, Direction::Response, check)),
                 None => response,
             })
@@ -172,7 +181,8 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
     }
 }
 
-/// Lifts the limits for unauthenticated callers if the caller's token or code was accepted.
+/// If the caller's token or code was accepted, lifts the limits for anonymous connections, and does not count
+/// the call as a failed attempt.
 fn finish_login(peer: &Peer, permit: AttemptPermit, path: &str, response: &http::HeaderMap) {
     // An error has its status in the headers. A successful `ListProviders` proves nothing about the caller.
     if !path.ends_with("/ListProviders") && Status::from_header_map(response).is_none() {
@@ -190,32 +200,19 @@ async fn admit(
     warnings: &Throttle,
 ) -> Result<(Caller, Option<Actor>), Status> {
     let caller = Caller::identify(request, |id| core.published.state().controller(id).is_some())?;
+    // Some admin calls that any controller handles hand out keys, such as `ShowToken` and `Backup`. A
+    // controller that has just started may not have applied the caller's revocation yet, so it catches up
+    // with the leader first.
     if rule == (AccessRule { callers: Callers::Admins, handler: Handler::ThisController })
         && caller.identity().is_some()
     {
-        // These calls hand out keys. A controller that has just started may not have applied the caller's
-        // revocation yet.
         Box::pin(core.read_latest()).await?;
     }
-    let admitted = match rule.callers {
-        Callers::Everybody => Ok(None),
-        Callers::Certificates(roles) => caller
-            .require(roles)
-            .and_then(|()| {
-                caller
-                    .identity()
-                    .map_or(Ok(()), |identity| check_not_revoked(&core.published.state(), identity))
-            })
-            .map(|()| None),
-        Callers::Users => identify_client(core, &caller).await.map(Some),
-        Callers::Admins => identify_client(core, &caller).await.and_then(|actor| {
-            actor.rights.check_anywhere(Action::Manage).map_err(refuse)?;
-            Ok(Some(actor))
-        }),
-    };
-    let actor = admitted.map_err(|status| {
+    let authorized = authorize(core, &caller, rule.callers).await;
+    let actor = authorized.map_err(|status| {
         let remote = caller.remote_address();
-        if warnings.count_failure(remote.ip()) {
+        let is_within_rate_limit = warnings.count_failure(remote.ip());
+        if is_within_rate_limit {
             let path: String = request.uri().path().chars().take(MAX_LOGGED_PATH).collect();
             tracing::warn!(path, %remote, reason = status.message(), "refused a call");
         }
@@ -226,6 +223,27 @@ async fn admit(
     Ok((caller, actor))
 }
 
+/// Checks that the caller is among the `allowed` callers of a method. Returns the actor if the method is for
+/// clients.
+async fn authorize(core: &Core, caller: &Caller, allowed: Callers) -> Result<Option<Actor>, Status> {
+    match allowed {
+        Callers::Everybody => Ok(None),
+        Callers::Certificates(roles) => {
+            caller.require(roles)?;
+            if let Some(identity) = caller.identity() {
+                check_not_revoked(&core.published.state(), identity)?;
+            }
+            Ok(None)
+        }
+        Callers::Users => identify_client(core, caller).await.map(Some),
+        Callers::Admins => {
+            let actor = identify_client(core, caller).await?;
+            actor.rights.check_anywhere(Action::Manage).map_err(refuse)?;
+            Ok(Some(actor))
+        }
+    }
+}
+
 /// Returns who a client is, and what it may do.
 ///
 /// # Errors
@@ -234,7 +252,8 @@ pub async fn identify_client(core: &Core, caller: &Caller) -> Result<Actor, Stat
     caller.require(&[Role::Admin, Role::User])?;
     match find_actor(&core.published.state(), caller, clock::now()) {
         Ok(actor) => Ok(actor),
-        // This controller may not have applied a login that the leader has just confirmed.
+        // This controller may not have applied a login that the leader has just confirmed, so it catches up,
+        // and looks again.
         Err(_) => find_actor(&Box::pin(core.read_latest()).await?.state, caller, clock::now()),
     }
 }

@@ -1,5 +1,8 @@
-//! Holders of certificates: refuses revoked ones, and records who uses the certificate of an admin or a
-//! registry.
+//! Keeps track of the *holders* of certificates: the identities to which they were issued.
+//!
+//! The certificates of admins and registries can be revoked, so their uses are recorded, and revoked ones are
+//! refused. During a rotation of the CA (authority), the state also records which holders have a certificate
+//! of the new CA.
 
 use std::time::Duration;
 
@@ -50,12 +53,15 @@ pub(crate) fn check_not_revoked(state: &State, identity: &Identity) -> Result<()
 
 /// Queues a record that an admin's or a registry's certificate was used, unless a recent use is recorded.
 pub(crate) fn note_use(core: &Core, caller: &Caller) {
+    // A container, and the leader when it acts for a user, have an identity without presenting its
+    // certificate.
     let has_certificate = caller.container().is_none() && caller.delegation().is_none();
     if !has_certificate {
         return;
     }
     let Some(identity) = caller.identity() else { return };
     let role = to_holder_role(identity.role);
+    // The clients of the controller's own Docker socket are not recorded either.
     if !role.is_revocable() || (role == HolderRole::Admin && identity.id == SOCKET_ADMIN_ID) {
         return;
     }

@@ -45,8 +45,8 @@ pub(crate) struct Destination {
     /// Name or address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// The only addresses that may be used, and not through a proxy, because a second look-up of the name
-    /// could have another result. Empty if all addresses are allowed.
+    /// The checked addresses, or empty if all addresses are allowed. A connection must use one of them
+    /// directly, without a proxy, because a second look-up of the name could return another address.
     pub(crate) pinned: Vec<SocketAddr>,
 }
 
@@ -66,8 +66,10 @@ pub(crate) async fn admit(
     }
     let found = tokio::net::lookup_host((host.as_str(), port)).await;
     let found = found.map_err(|error| OutgoingError::Failed(format!("cannot find {host}: {error}")))?;
+    // The permit has a wildcard, which also matches names whose DNS records the user controls. So it only
+    // allows public addresses that belong neither to the cluster nor to this machine.
     let pinned: Vec<SocketAddr> =
-        found.filter(|address| reach.includes(state, address.ip()) && !is_own(*address)).collect();
+        found.filter(|address| reach.includes(state, address.ip()) && !is_own_address(*address)).collect();
     if pinned.is_empty() {
         let advice = suggest_connection_permit(rights, stack, &host, port);
         return Err(OutgoingError::Refused(Refusal(format!(
@@ -79,7 +81,7 @@ pub(crate) async fn admit(
 
 /// Returns whether `address` belongs to this machine. In that case the kernel also chooses it as the source
 /// address of a socket that is connected to it. No packet is sent.
-fn is_own(address: SocketAddr) -> bool {
+fn is_own_address(address: SocketAddr) -> bool {
     let find_source = || {
         let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
         socket.connect(address)?;
@@ -89,7 +91,7 @@ fn is_own(address: SocketAddr) -> bool {
 }
 
 /// Checks the server of a URL like [`admit`], and begins a request to it. The request follows no redirect,
-/// and trusts the machine's authorities and those in `ca_pem`.
+/// and trusts the machine's CAs and those in `ca_pem`.
 pub(crate) async fn prepare_request(
     state: &State,
     rights: &Rights,

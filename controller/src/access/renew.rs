@@ -64,7 +64,8 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
                 Some(_) => dialer.set_addresses(list_controller_addresses(&core)),
             },
             _ = context_check.tick() => {}
-            // The response to a renewal can be older than the latest step of a rotation.
+            // A renewal can have been answered before the latest step of a CA rotation, so its result is
+            // checked, too.
             _ = renewals.changed() => {}
         }
         update_own_certificate(&core, &[]);
@@ -107,11 +108,11 @@ pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
     let directory = core.own_certificate.directory.lock();
     let current = credentials.get();
     let state = core.published.state();
-    // `load_authority` has logged the cause.
+    // `load_authority` has logged the cause of an error.
     let Ok(authorities) = load_authority(&state).map(|authority| authority.hashes()) else { return };
     let mut leaf = current.leaf().clone();
-    // Clients of Docker and Prometheus compare the address with the certificate. Some may still use an
-    // earlier address.
+    // Clients of Docker and Prometheus compare the address with the certificate, so it must name the
+    // advertised address. Earlier names stay, because some clients may still use them.
     let advertised = SubjectName::from_address(&core.advertise).ok();
     add_names(&mut leaf.names, &[advertised.as_slice(), added_names].concat());
     let is_outdated = !current.is_issued_by(&authorities)
@@ -132,7 +133,8 @@ pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
     }
 }
 
-/// Adds the `wanted` names if any is missing. The oldest other names make room for them.
+/// If any of the `wanted` names is missing, puts them all at the front. Beyond `MAX_NAMES`, the oldest names
+/// are dropped from the end.
 fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
     if wanted.iter().all(|name| names.contains(name)) {
         return;
@@ -144,20 +146,31 @@ fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
     names.truncate(MAX_NAMES);
 }
 
-/// Returns whether the state's authorities are older than the authorities of the credentials. That is so
-/// while a controller applies its log after a start, and it must not return to a replaced authority then.
-/// Both lists begin with their oldest authority.
+/// Returns whether the CAs in the state are older than those of the credentials. That happens while a
+/// controller applies its log after a start, and it must not return to a replaced CA then.
+///
+/// Both lists begin with their oldest CA, and a rotation goes from `[old]` through `[old, new]` to `[new]`.
+/// So the state is ahead if its first CA is the last one of the credentials. Any other difference counts as
+/// behind.
 fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
     in_state != in_credentials && in_state.first() != in_credentials.last()
 }
 
-/// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy
-/// this file to new machines, also after years, or when their own certificate has expired. Writes one with a
-/// new identity if the file is missing, belongs to a cluster that this one has replaced, shares its identity
-/// with the contexts of other controllers, or is revoked. So root on a controller can always become an admin.
+/// Keeps the admin's context at `path` usable, so that root on a controller can always become an admin. Users
+/// copy this file to new machines, even after years.
+///
+/// Its certificate is renewed after half of its lifetime, and when the CAs change. It gets a new identity if
+/// the file:
+///
+/// * is missing;
+/// * belongs to a cluster that this one has replaced;
+/// * shares its identity with the contexts of other controllers (`SHARED_ADMIN_ID`);
+/// * has a revoked identity.
 fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
     let state = core.published.state();
     let authority = load_authority(&state).map_err(keep_message)?;
+    // If the state's CAs differ from those of this controller's own certificate, the state may be outdated,
+    // so nothing is issued.
     if !own.is_issued_by(&authority.hashes()) {
         return Ok(());
     }
@@ -169,7 +182,7 @@ fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller:
             && check_not_revoked(&state, identity).is_ok()
     });
     // Keep the stored credentials, renew them, or create a new admin identity.
-    let (credentials, is_new) = match usable {
+    let (credentials, is_newly_issued) = match usable {
         Some(current)
             if current.is_past_half_life(SystemTime::now()) || !current.is_issued_by(&authority.hashes()) =>
         {
@@ -179,17 +192,19 @@ fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller:
         None => (issue_admin_credentials(&authority, controller)?, true),
     };
     let id = &credentials.identity().id;
-    // The context is of no use after all of its addresses have changed.
+    // The addresses are updated if this controller's own is missing, because the context is of no use once
+    // all of them have changed.
     let has_moved = stored.as_ref().is_some_and(|context| !context.addresses.contains(&core.advertise));
-    if is_new || has_moved {
+    if is_newly_issued || has_moved {
         let name = stored.map_or_else(|| CONTEXT_NAME.to_owned(), |context| context.name);
         ClientContext::new(name, list_controller_addresses(core), &credentials).save(path)?;
     }
-    if is_new {
+    if is_newly_issued {
         tracing::info!(path = %path.display(), admin = id, "wrote the admin's context");
         let entry = audit::describe("certificate.issue", credentials.identity().to_string());
         audit::record_later(core, AuditEntry { user: own.identity().to_string(), ..entry });
     }
+    // Tell the cluster that this identity exists, if it does not know yet.
     if audit::is_enabled(&state) && state.certificate_holder(HolderRole::Admin, id).is_none() {
         core.extension::<AuditQueue>().add_certificate(HolderRole::Admin, id, None);
     }

@@ -1,5 +1,5 @@
-//! Traces of deployments. The leader records the request that changes services, and then each step of their
-//! new tasks.
+//! OpenTelemetry traces of deployments. The leader records the request that changes services, and then each
+//! step of their new tasks.
 
 mod deployment;
 
@@ -25,12 +25,13 @@ pub(crate) struct TracedRequest {
     exporter: Arc<Exporter>,
     span: Span,
     scope: Scope,
+    /// State before the request, to find the services that it has changed.
     before: Arc<State>,
 }
 
 impl TracedRequest {
-    /// Begins the span of a command. Returns `None` without a collector, and for commands that start no
-    /// tasks.
+    /// Begins the span of a command. Returns `None` if the client's trace is not sampled, if no collector is
+    /// configured, or if the command starts no tasks.
     pub(crate) fn begin(
         core: &Core,
         parent: Option<SpanContext>,
@@ -51,7 +52,7 @@ impl TracedRequest {
     /// Ends the span, and follows the tasks in the background.
     pub(crate) fn finish(self, core: &Arc<Core>, failure: Option<&Status>) {
         let TracedRequest { exporter, span, scope, before } = self;
-        // The message of a refusal can quote values of the request.
+        // Only the error's code is recorded, because its message can quote values of the request.
         let span = Span {
             end: SystemTime::now(),
             error: failure.map(|status| format!("{:?}", status.code())),
@@ -77,9 +78,11 @@ async fn follow(core: Arc<Core>, exporter: Arc<Exporter>, mut deployment: Deploy
         if is_over {
             return export(&exporter, &mut deployment);
         }
-        // Services with many tasks must not keep the leader busy.
+        // The pause is at least 20 times as long as the update, so that services with many tasks do not keep
+        // the leader busy.
         tokio::time::sleep(UPDATE_INTERVAL.max(started.elapsed() * 20)).await;
         tokio::select! {
+            // One update covers all changes that have queued up.
             Some(_) = changes.next() => while changes.try_next().is_some() {},
             _ = exports.tick() => export(&exporter, &mut deployment),
         }

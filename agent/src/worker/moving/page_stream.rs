@@ -258,7 +258,7 @@ impl PageMatcher<'_> {
     fn add_run(&mut self, source: Source, range: Range<usize>) {
         match self.runs.last_mut() {
             Some(last) if last.source == source && last.range.end == range.start => {
-                last.range.end = range.end
+                last.range.end = range.end;
             }
             _ => self.runs.push(Run { source, range }),
         }

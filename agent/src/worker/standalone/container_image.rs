@@ -29,7 +29,7 @@ impl Worker {
         }
     }
 
-    /// Returns the image that a container was created from.
+    /// Returns the image that a container was created from: from memory, or else from the agent's database.
     pub(crate) async fn load_container_image(
         &self,
         task: TaskId,
@@ -44,7 +44,7 @@ impl Worker {
         let stored = stored??;
         let image = match stored {
             Some(image) => Arc::new(image),
-            // The agent's database was lost.
+            // The agent's database was lost, so the image that has this name now is the best guess.
             None => {
                 // The progress of this pull is not reported.
                 let progress = Arc::default();

@@ -7,7 +7,7 @@
 //! run.
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use tokio::sync::oneshot;
@@ -28,6 +28,15 @@ use crate::worker::runner::Runner;
 /// Exit code of a program that ran when the machine was switched off, as in Docker.
 const LOST_CODE: i32 = 255;
 
+/// Last exit of a program, as the status of its task shows it.
+#[derive(Default)]
+struct LastExit {
+    /// `None` if no exit is known.
+    exit: Option<TaskExit>,
+    /// Description for users.
+    message: String,
+}
+
 impl ContainerRecord {
     /// Returns whether the record belongs to this start of the program.
     pub(in crate::worker) fn is_from(&self, started: &Started) -> bool {
@@ -43,7 +52,8 @@ impl Runner {
         self.set_status(Status::new(TaskState::Running, ""));
     }
 
-    /// Takes over the container of an earlier agent whose database was lost.
+    /// Creates the record of a standalone container that the runtime has, but the agent's database does not,
+    /// because that database was lost.
     pub(in crate::worker) fn adopt_container(&mut self, assignment: &Assignment) {
         let is_standalone = assignment.0.as_ref().is_some_and(|task| task.lifecycle().is_some());
         if is_standalone && self.record.is_none() && self.observed.container != ObservedContainer::None {
@@ -57,6 +67,7 @@ impl Runner {
     pub(in crate::worker) fn record_start(&mut self, started: &Started, has_health_check: bool) -> bool {
         let Some(record) = &mut self.record else { return false };
         self.observed.program = Some(ProgramGoal::Started);
+        // After a restart of the agent, this start is already recorded, and its health must not be reset.
         if !record.is_from(started) {
             record.state.phase = ContainerPhase::Running;
             record.state.health = has_health_check.then_some(ContainerHealth::Starting);
@@ -77,7 +88,8 @@ impl Runner {
         }
     }
 
-    /// Handles the exit of the program. Its network and ports are free before anybody learns of the exit.
+    /// Handles the exit of the program. Its network and ports are released before anybody learns of the exit,
+    /// so that a client can use them at once.
     pub(in crate::worker) async fn handle_program_exit(&mut self, task: &TaskAssignment) {
         // If the exit status cannot be read, the runner decides on the next step again.
         if !self.read_exit().await {
@@ -88,7 +100,7 @@ impl Runner {
             tracing::warn!(task = %self.id, %error, "cannot release the network of a container; its next start retries");
         }
         self.worker.unmount_plugin_volumes(self.id).await;
-        let (exit, message) = self.record_exit(task);
+        let LastExit { exit, message } = self.record_exit(task);
         self.observed.container = ObservedContainer::None;
         let is_restarting =
             self.record.as_ref().is_some_and(|record| record.state.phase == ContainerPhase::Restarting);
@@ -101,49 +113,54 @@ impl Runner {
         self.delete_container().await;
         self.exit = None;
         self.started = None;
+        // Users who have requested a restart now wait for the start.
         self.start_waiters.append(&mut self.restart_waiters);
     }
 
-    /// Updates the record after an exit, or after a restart of the machine. Returns the exit status and its
-    /// description.
-    fn record_exit(&mut self, task: &TaskAssignment) -> (Option<TaskExit>, String) {
-        let (mut last_exit, mut message) =
-            self.worker.status(self.id).map(|status| (status.exit, status.message)).unwrap_or_default();
+    /// Updates the record after an exit, or after a restart of the machine. This also decides whether the
+    /// program starts again: the record's phase is then `Restarting`.
+    fn record_exit(&mut self, task: &TaskAssignment) -> LastExit {
+        let mut last = match self.worker.status(self.id) {
+            Some(status) => LastExit { exit: status.exit, message: status.message },
+            None => LastExit::default(),
+        };
         let is_ended_by_user = self.worker.take_ended_by_user(self.id);
-        let Some(record) = &mut self.record else { return (last_exit, message) };
+        let Some(record) = &mut self.record else { return last };
         let policy = record.restart_policy(task);
         record.is_stopped_by_user |= is_ended_by_user;
         // Without an exit status, the machine was restarted, and the runtime no longer knows the container.
         let Some(exit) = &self.exit else {
+            // A program that had exited before the restart keeps its last exit.
             if record.state.phase == ContainerPhase::Running {
                 record.state.finished = Some(now());
-                last_exit = Some(TaskExit { code: LOST_CODE, oom_killed: false, signal: None });
-                message = "the node was restarted".to_owned();
+                last.exit = Some(TaskExit { code: LOST_CODE, oom_killed: false, signal: None });
+                last.message = "the node was restarted".to_owned();
             }
-            record.record_node_start(policy, last_exit.map_or(LOST_CODE, |exit| exit.code));
-            return (last_exit, message);
+            record.record_node_start(policy, last.exit.map_or(LOST_CODE, |exit| exit.code));
+            return last;
         };
-        // An agent that was killed may have recorded this exit already.
+        // An agent that was killed may have recorded this exit already, and the restart policy must not count
+        // it twice.
         let finished = to_timestamp(exit.finished_at);
-        if record.state.phase == ContainerPhase::Running
-            || record.state.finished.is_none_or(|recorded| recorded != finished)
-        {
-            // This also decides whether the restart policy starts the program again.
+        let is_recorded =
+            record.state.phase != ContainerPhase::Running && record.state.finished == Some(finished);
+        if !is_recorded {
             record.record_exit(policy, exit.code, finished, run_time(exit));
         }
+        // `docker restart` starts the program again, whatever the restart policy says.
         if !self.restart_waiters.is_empty() {
             record.request_restart();
         }
-        // `failure` is why the agent itself stopped the program, and `end_message` the error of a `pre_stop`
-        // hook.
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
-        let end_message = std::mem::take(&mut self.end_message);
-        message = match self.failure.take() {
+        let pre_stop_error = std::mem::take(&mut self.end_message);
+        let message = match self.failure.take() {
+            // The agent itself has stopped the program, for this reason.
             Some(reason) => reason,
-            None if exit.code == 0 && !exit.lost && stop.is_none() => end_message,
-            None => join_messages(&end_message, &describe_exit(exit, stop.as_ref())),
+            // A successful exit that nobody has requested needs no description.
+            None if exit.code == 0 && !exit.lost && stop.is_none() => pre_stop_error,
+            None => join_messages(&pre_stop_error, &describe_exit(exit, stop.as_ref())),
         };
-        (Some(convert_exit(exit)), message)
+        LastExit { exit: Some(convert_exit(exit)), message }
     }
 
     /// Informs the users who wait for the exit of the program.
@@ -157,7 +174,8 @@ impl Runner {
         }
     }
 
-    /// Informs the users who wait for the exit of a program that was to be restarted, and now stays stopped.
+    /// Announces the previous exit once more, because a pending restart will not happen. Users who wait for
+    /// the container's end would otherwise wait forever.
     pub(super) fn announce_last_exit(&self) {
         let last_exit = self.worker.status(self.id).and_then(|status| status.exit);
         if let (Some(exit), Some(entry)) = (last_exit, self.worker.tasks.lock().get(&self.id)) {
@@ -167,8 +185,8 @@ impl Runner {
 
     /// Deletes the runtime's container. The root filesystem and the log stay.
     pub(super) async fn delete_container(&mut self) {
-        // The exit status should be on the disk before the runtime's own record is removed. A disk that
-        // rejects writes does not keep the program from being started again.
+        // The exit status should be on the disk before the runtime's own record is removed. But a disk that
+        // rejects writes must not keep the program from being started again, so an error is only logged.
         if let Err(error) = self.worker.components.store.flush().await {
             tracing::warn!(task = %self.id, %error, "cannot store the exit status of a container");
         }
@@ -183,7 +201,7 @@ impl Runner {
     /// Handles a request of a user.
     pub(in crate::worker) async fn handle_request(&mut self, request: ContainerRequest) {
         let is_running = self.observed.container == ObservedContainer::Running;
-        // Users may have disconnected, so that nobody receives the results.
+        // Errors of `send` are ignored, because the user may have disconnected.
         match request {
             ContainerRequest::Start(result) | ContainerRequest::StartFrom(_, result) if is_running => {
                 drop(result.send(Ok(StartOutcome::AlreadyRunning)));
@@ -196,12 +214,13 @@ impl Runner {
                 self.request_start(None, result);
             }
             ContainerRequest::StartFrom(checkpoint, result) => self.request_start(Some(checkpoint), result),
+            // During a live migration to this node, `serve_arrival` receives these requests instead.
             ContainerRequest::Arrive(_, result) => drop(result.send(Err(anyhow!("the move has ended")))),
             ContainerRequest::Stop(result) => {
                 self.stop_waiters.push(result);
                 if is_running {
-                    // Stored first: after a restart of the agent, the restart policy must not start the
-                    // program again.
+                    // This is stored before the stop. Otherwise, if the agent restarted meanwhile, the
+                    // restart policy would start the program again.
                     if let Some(record) = &mut self.record {
                         record.is_stopped_by_user = true;
                     }
@@ -223,6 +242,7 @@ impl Runner {
         }
     }
 
+    /// Makes the runner's next step start the program, from `checkpoint` if one is given.
     fn request_start(
         &mut self,
         checkpoint: Option<PathBuf>,
@@ -255,7 +275,8 @@ impl Runner {
         }
     }
 
-    /// Cancels a restart by the restart policy.
+    /// Answers a request to stop a program that does not run. If the restart policy is about to start it,
+    /// cancels that restart.
     fn cancel_restart(&mut self) {
         let was_restarting = self.observed.program == Some(ProgramGoal::Starting);
         if was_restarting && let Some(record) = &mut self.record {
@@ -272,7 +293,8 @@ impl Runner {
         }
     }
 
-    /// Adds changes to the earlier ones, and applies new limits to a running program at once.
+    /// Adds changed settings (`docker update`) to the earlier changes. A running program gets new limits and
+    /// links at once.
     async fn change_settings(
         &mut self,
         changes: SettingsChange,
@@ -294,7 +316,8 @@ impl Runner {
             let limits = spec::choose_cgroup_limits(&merged.apply(&task));
             updated = self.worker.components.runtime.update(&self.id.to_string(), &limits).await;
         }
-        // Limits that the kernel rejects do not apply to the next start either.
+        // If the kernel has rejected the limits, the changes are not stored, so they do not apply to the next
+        // start either.
         if updated.is_ok() {
             record.changes = merged;
             self.update_record();
@@ -312,6 +335,5 @@ impl Runner {
 
 /// Returns the time for which a program ran.
 fn run_time(exit: &Exit) -> Duration {
-    let ended: SystemTime = exit.finished_at;
-    ended.duration_since(exit.started_at).unwrap_or_default()
+    exit.finished_at.duration_since(exit.started_at).unwrap_or_default()
 }

@@ -1,6 +1,9 @@
-//! Requests of users to standalone containers, whose program can be started several times (`docker run`). The
-//! runner of a container handles them one after the other, and decides on the next step like for every other
-//! task.
+//! Passes the requests of users to standalone containers, whose program can be started several times (`docker
+//! run`). The container's *runner*, the Tokio task that starts and stops it, handles them one after the other
+//! (`Runner::handle_request`).
+//!
+//! Most requests that change a running container fail while it is *held*: paused for a live migration or a
+//! checkpoint.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -40,8 +43,8 @@ impl Worker {
     }
 
     /// Stops the container of a task that is not standalone, and returns when it has exited. The cluster may
-    /// replace the task then. If a service stops the task at the same time, the container still gets a single
-    /// signal.
+    /// then replace the task. If the cluster stops the task at the same time, the runtime still sends only
+    /// one signal.
     pub(crate) async fn stop_task(&self, task: TaskId, options: StopOptions) -> Result<(), RuntimeError> {
         self.check_not_held(task)?;
         let (own_signal, own_grace) = runner::find_stop_settings(self.prepared(task).as_ref());
@@ -49,7 +52,7 @@ impl Worker {
         let grace = options.grace.unwrap_or(own_grace);
         let runtime = self.runtime();
         let id = task.to_string();
-        // As in Docker, the container also stops if the user disconnects.
+        // A separate Tokio task does the stop, so that it continues if the user disconnects, as in Docker.
         match tokio::spawn(async move { runtime.stop(&id, signal, grace).await }).await {
             Ok(stopped) => stopped.map(drop),
             Err(error) => resume_unwind(error.into_panic()),
@@ -93,13 +96,15 @@ impl Worker {
         self.send_request(task, ContainerRequest::OpenRoot).await?.map_err(RequestError::Root)
     }
 
-    /// Sends a signal to the first process of a task's container. If the signal ends the program, the restart
-    /// policy does not start it again.
+    /// Sends a signal to the first process of a task's container. The container's stop signal and the
+    /// `ENDING_SIGNALS` make the next exit count as a stop by the user, so the restart policy does not start
+    /// the program again.
     pub(crate) async fn signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
         self.check_not_held(task)?;
         self.send_signal(task, signal).await
     }
 
+    /// Like `signal`, but also for a held container.
     pub(in crate::worker) async fn send_signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
         let stop_signal = self.prepared(task).map(|prepared| prepared.stop_signal);
         let is_ending = ENDING_SIGNALS.contains(&signal) || stop_signal == Some(signal);
@@ -109,6 +114,7 @@ impl Worker {
             entry.is_ended_by_user = true;
         }
         let sent = self.components.runtime.signal(&task.to_string(), signal).await;
+        // Without a signal, the flag is cleared again.
         if sent.is_err() {
             self.take_ended_by_user(task);
         }
@@ -129,6 +135,7 @@ impl Worker {
     /// Returns whether a container can handle requests, or `None` while it is being created.
     fn check_created(&self, task: TaskId) -> Option<Result<(), RequestError>> {
         let Some(assigned) = self.assignment(task) else { return Some(Err(RequestError::Removed)) };
+        // Only standalone containers have a `lifecycle`.
         if assigned.lifecycle().is_none() {
             return Some(Err(RequestError::NotStandalone));
         }

@@ -1,6 +1,7 @@
 //! Starts the program of a standalone container (of `docker run` or `docker create`). The container already
 //! has its image and root filesystem, and gets its network, ports and files for `/etc` at each start.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use wharf_cluster::model::{ContainerPhase, Exit as TaskExit, TaskState};
@@ -9,6 +10,7 @@ use wharf_runtime::checkpoint::Restore;
 
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal, Step};
 use crate::tasks::task::{Status, TaskAssignment, now};
+use crate::worker::PreparedContainer;
 use crate::worker::ordering::permit::run_with_permit;
 use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::requests::StartFailure;
@@ -75,12 +77,17 @@ impl Runner {
         let checkpoint = self.checkpoint.take();
         let components = &worker.components;
         // `changes` are the settings that a user has changed since the creation (`docker update`).
-        let task = self.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
+        let task = match &self.record {
+            Some(record) => record.changes.apply(task),
+            None => task.clone(),
+        };
         let spec = task.container.as_ref().map_err(StartFailure::new)?;
-        // Unlike a service's task, the container does not wait for the containers whose namespaces it uses.
+        // The containers whose namespaces this one joins must already run. Unlike a service's task, it does
+        // not wait for them.
         for service in spec.shared_namespaces.services() {
             let owner = task.namespace_owners.get(service).copied();
-            if owner.is_none_or(|owner| worker.first_process(owner).is_none()) {
+            let is_owner_running = owner.is_some_and(|owner| worker.first_process(owner).is_some());
+            if !is_owner_running {
                 let message = format!("cannot join the namespaces of {service}, because it is not running");
                 return Err(StartFailure::new(&message));
             }
@@ -89,6 +96,7 @@ impl Runner {
         components.network.detach(self.id).await.map_err(|error| StartFailure::new(&error))?;
         let image = worker.load_container_image(self.id, spec).await?;
         let mut prepared = worker.prepare_container(&task, spec, &image).await?;
+        // Clients that have attached before the start must get the output from its first byte.
         prepared.container.awaits_client = worker.has_waiting_clients(self.id);
         let saved = prepared.save(&components.node_config.task_dir(self.id));
         saved.map_err(|error| StartFailure::new(&format!("cannot store what was prepared: {error}")))?;
@@ -98,8 +106,14 @@ impl Runner {
             Some(joined) => joined?,
             None => return Err(StartFailure::new("the container is being removed")),
         };
-        let Some(request) = self.prepared.as_ref().map(crate::worker::PreparedContainer::create_request)
-        else {
+        self.create_or_restore(checkpoint).await
+    }
+
+    /// Lets the runtime start the prepared container, or restore it from the directory `checkpoint`.
+    async fn create_or_restore(&mut self, checkpoint: Option<PathBuf>) -> Result<Started, StartFailure> {
+        let worker = self.worker.clone();
+        let components = &worker.components;
+        let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else {
             return Err(StartFailure::new("the container was not prepared"));
         };
         if let Some(directory) = checkpoint {
@@ -110,7 +124,7 @@ impl Runner {
         }
         let mut created = components.runtime.create(request.clone()).await;
         if matches!(created, Err(CreateError::Exists(_))) {
-            // An agent that was killed has left the rest of an earlier start.
+            // An agent that was killed has left the container of an earlier start.
             self.delete_container().await;
             created = components.runtime.create(request).await;
         }
@@ -126,6 +140,7 @@ impl Runner {
         }
         self.worker.unmount_plugin_volumes(self.id).await;
         self.worker.refuse_clients(self.id, &failure);
+        // If no user waits for this start, the restart policy has requested it.
         let is_restart = self.start_waiters.is_empty();
         if let Some(record) = &mut self.record {
             record.state.error.clone_from(&failure.message);
@@ -145,6 +160,7 @@ impl Runner {
         // The task of a standalone container is `Running` as long as the container exists, also without a
         // running program.
         self.set_status(Status { exit, ..Status::new(TaskState::Running, failure.message.clone()) });
+        // The restart policy has given up, so those who wait for the container's end are informed.
         if is_restart && self.observed.program == Some(ProgramGoal::Stopped) {
             self.announce_last_exit();
         }

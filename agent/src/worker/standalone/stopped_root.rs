@@ -28,16 +28,21 @@ use crate::worker::storage::mounts::Fill;
 const STANDARD_MOUNT_POINTS: [&str; 6] =
     ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
+/// Omitted argument of `mount`.
+const NONE: Option<&Path> = None;
+
 impl Worker {
     /// Mounts the root filesystem of a container and its volumes, also after a restart of the machine. Only
-    /// the container's runner may call this, because it also starts the program, which uses the same files.
+    /// the container's runner (the Tokio task that starts its program) may call this, so that it never
+    /// overlaps with a start, which uses the same files.
     pub(super) async fn open_root_directory(&self, task: &TaskAssignment) -> Result<ContainerRoot> {
         let spec = task.container.as_ref().map_err(Clone::clone)?;
         let image = self.load_container_image(task.id, spec).await?;
+        // With `Fill::New`, existing volumes do not get the image's content again.
         let mounted =
             self.mount_root(task, spec, &image, Fill::New).await.map_err(|failure| failure.error)?;
         let MountedRoot { rootfs, user_namespace, mounts } = mounted;
-        let (first_id, ids) = match &user_namespace {
+        let (root_id, ids) = match &user_namespace {
             Some(user_namespace) => (
                 user_namespace.first_host_id(),
                 IdMaps::of_range(user_namespace.first_host_id(), user_namespace.count()),
@@ -45,13 +50,14 @@ impl Worker {
             None => (0, IdMaps::default()),
         };
         let read_only = spec.read_only;
+        // The mount points are listed without their leading `/`.
         let targets = mounts.iter().map(|mount| mount.target.components().skip(1).collect::<PathBuf>());
         let targets = STANDARD_MOUNT_POINTS.iter().map(PathBuf::from).chain(targets).collect();
         let open = move || {
             // This runs in a thread of its own, because the thread stays in the other namespace.
             let thread = std::thread::Builder::new()
                 .name("root".to_owned())
-                .spawn(move || enter_root(&rootfs, &mounts, first_id, read_only))?;
+                .spawn(move || enter_root(&rootfs, &mounts, root_id, read_only))?;
             thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))
         };
         let opened = tokio::task::spawn_blocking(open).await?;
@@ -62,14 +68,8 @@ impl Worker {
 }
 
 /// Moves the calling thread to a new mount namespace that contains only the root filesystem and the volumes.
-/// Returns the root directory and the namespace. Missing mount points are created with the owner `first_id`.
-fn enter_root(
-    rootfs: &Path,
-    mounts: &[Mount],
-    first_id: u32,
-    read_only: bool,
-) -> io::Result<(OwnedFd, File)> {
-    const NONE: Option<&Path> = None;
+/// Returns the root directory and the namespace. Missing mount points are created with the owner `root_id`.
+fn enter_root(rootfs: &Path, mounts: &[Mount], root_id: u32, read_only: bool) -> io::Result<(OwnedFd, File)> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
     let namespace = File::open("/proc/thread-self/ns/mnt")?;
     // Mounts and unmounts in this namespace must not affect the node.
@@ -77,27 +77,8 @@ fn enter_root(
     // The new root has to be a mount point. An overlay is a mount point already, but a plain copy of the
     // image is not.
     mount(Some(rootfs), rootfs, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
-    for Mount { kind, target, read_only } in mounts {
-        // The other kind of mount is a tmpfs, which is empty while the program does not run.
-        let MountKind::Bind { source, submounts, .. } = kind else { continue };
-        let is_directory = fs::metadata(source)?.is_dir();
-        create_mount_point(rootfs, target, is_directory, first_id).map_err(io::Error::other)?;
-        let recursive = if *submounts == Submounts::Excluded { MsFlags::empty() } else { MsFlags::MS_REC };
-        let open =
-            || open_in_root(File::open(rootfs)?, target.as_path(), OFlags::PATH).map_err(io::Error::from);
-        mount(Some(source), &build_fd_path(&open()?), NONE, MsFlags::MS_BIND | recursive, NONE)?;
-        if *read_only {
-            // A bind mount takes other flags only when it is remounted.
-            let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-            mount(NONE, &build_fd_path(&open()?), NONE, flags, NONE)?;
-            if matches!(submounts, Submounts::Included | Submounts::ReadOnly) {
-                match make_mounts_read_only(open()?.as_fd()) {
-                    // Before Linux 5.12, running containers can write to the mounts below this mount, too.
-                    Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {}
-                    result => result?,
-                }
-            }
-        }
+    for volume in mounts {
+        bind_into_root(rootfs, volume, root_id)?;
     }
     if read_only {
         mount(NONE, rootfs, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, NONE)?;
@@ -110,6 +91,36 @@ fn enter_root(
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     let directory = File::options().read(true).custom_flags(flags).open("/")?;
     Ok((directory.into(), namespace))
+}
+
+/// Mounts a volume or a bind mount at its target in `rootfs`.
+fn bind_into_root(rootfs: &Path, volume: &Mount, root_id: u32) -> io::Result<()> {
+    let Mount { kind, target, read_only } = volume;
+    // The other kind of mount is a tmpfs, which is empty while the program does not run.
+    let MountKind::Bind { source, submounts, .. } = kind else { return Ok(()) };
+    let is_directory = fs::metadata(source)?.is_dir();
+    create_mount_point(rootfs, target, is_directory, root_id).map_err(io::Error::other)?;
+    let recursive = if *submounts == Submounts::Excluded { MsFlags::empty() } else { MsFlags::MS_REC };
+    // The target is passed as a descriptor, so that symbolic links cannot lead out of `rootfs`. It is opened
+    // again after the mount, to refer to the new mount and not to the directory below it.
+    let open_target =
+        || open_in_root(File::open(rootfs)?, target.as_path(), OFlags::PATH).map_err(io::Error::from);
+    mount(Some(source), &build_fd_path(&open_target()?), NONE, MsFlags::MS_BIND | recursive, NONE)?;
+    if !*read_only {
+        return Ok(());
+    }
+    // A bind mount takes other flags only when it is remounted.
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+    mount(NONE, &build_fd_path(&open_target()?), NONE, flags, NONE)?;
+    if matches!(submounts, Submounts::Included | Submounts::ReadOnly) {
+        match make_mounts_read_only(open_target()?.as_fd()) {
+            // Before Linux 5.12, the mounts below cannot be made read-only. They are writable for running
+            // containers, too.
+            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {}
+            result => result?,
+        }
+    }
+    Ok(())
 }
 
 fn build_fd_path(fd: &OwnedFd) -> PathBuf {

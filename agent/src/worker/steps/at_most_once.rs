@@ -1,5 +1,8 @@
-//! Starts a task that must never be restarted at most once. A task's status normally reaches the disk a
-//! moment after its start. After a power failure in this moment, the next agent would start the task again.
+//! Guarantees that a task without restarts, such as the run of a job, starts at most once.
+//!
+//! A task's status normally reaches the disk a moment after its start. After a power failure in this moment,
+//! the next agent would start the task again. So for these tasks, the status is made durable before the
+//! start.
 
 use anyhow::Context;
 use wharf_cluster::model::TaskState;
@@ -15,8 +18,8 @@ impl Runner {
         if !task.starts_once() {
             return true;
         }
-        // Only the next agent reads this status. The message makes it differ from the status of the running
-        // container.
+        // This status is only stored, not reported. An agent that finds it without a container ends the task
+        // instead of starting it. The message makes it differ from the status of the running container.
         let status = Status::new(TaskState::Starting, "starting its program");
         let store = &self.worker.components.store;
         let stored = async {

@@ -42,11 +42,12 @@ impl Worker {
     /// log may stay.
     pub(in crate::worker) async fn remove_task(&self, id: TaskId) -> Result<()> {
         let components = &self.components;
-        // When the status is missing, readers of the log know that the log is complete.
+        // Readers of the log take a missing status to mean that the log is complete. They then finish, and
+        // drop their receivers of `log_readers`.
         components.reports.remove(id);
         let readers = self.tasks.lock().get(&id).map(|entry| entry.log_readers.clone());
         if let Some(readers) = readers {
-            // Readers that take longer get an error.
+            // After the timeout, the removal continues, and the remaining readers get an error.
             let _ = timeout(LOG_READERS_TIMEOUT, readers.closed()).await;
         }
         self.keep_or_delete_log(id).await?;

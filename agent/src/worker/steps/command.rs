@@ -21,6 +21,8 @@ impl Runner {
     /// Starts the command in the task of `service` that the controller has chosen. Returns early if the task
     /// should stop.
     pub(super) async fn start_command(&mut self, task: &TaskAssignment, spec: &ContainerSpec, service: &str) {
+        // The controller names the task that has the container, its *owner*, in the same map as the owners of
+        // shared namespaces.
         let owner = task.namespace_owners.get(service).copied();
         let mut assignment = self.assignment.clone();
         let owner = tokio::select! {
@@ -51,7 +53,8 @@ impl Runner {
                 self.observed.container = ObservedContainer::Running;
                 return;
             }
-            // The command may have run already, so it is never started again.
+            // An earlier agent has tried to start the command. If it runs or has ended, this runner takes it
+            // over. Otherwise the task fails, because the command may have run, and must not run twice.
             Err(CreateError::Exists(_)) => {
                 self.update_container_state().await;
                 if self.observed.container != ObservedContainer::None {
@@ -69,7 +72,8 @@ impl Runner {
     async fn wait_for_container(&mut self, owner: Option<TaskId>, service: &str) -> Option<TaskId> {
         let worker = self.worker.clone();
         let owner = owner?;
-        // `None` while the task has yet to run. A task that is no longer assigned counts as shut down.
+        // Returns the owner's state once it runs or has ended, and `None` before. An owner that is no longer
+        // assigned will never run, so it counts as shut down.
         let find_state = || {
             let state = worker.status(owner).map(|status| status.state);
             let is_unassigned = worker.assignment(owner).is_none();

@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval for the longer wait for the requests of proxies. The kernel reads its whole table of connections
 /// each time.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without any connection after which the container counts as drained. Packets of other nodes may still
-/// be on the way.
+/// Time without any connection after which the container counts as drained. It is not zero, because packets
+/// of other nodes may still be on the way.
 const QUIET_TIME: Duration = Duration::from_millis(100);
 
 impl Runner {
@@ -64,8 +64,12 @@ fn list_clients(pid: i32) -> Vec<Ipv4Addr> {
     parse_clients(&table("tcp"), &table("tcp6"))
 }
 
-/// Returns the last four bytes of the address of each client of a listening port. Reads the kernel's tables
-/// of TCP connections (proc(5)), with the columns local address and port, remote address, state.
+/// Returns the address of each client of a listening port, from the kernel's tables of TCP connections
+/// (proc(5)). A line has a number, the local address and port, the remote address and port, and the state:
+///
+/// ```text
+/// 1: 0200000A:0050 0500000A:D431 01 ...      10.0.0.2:80 has the client 10.0.0.5
+/// ```
 fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
     const ESTABLISHED: &str = "01";
     const SYN_RECEIVED: &str = "03";
@@ -81,20 +85,26 @@ fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
         };
         let Some((address, port)) = local.split_once(':') else { continue };
         match state {
-            LISTENING => drop(listening.insert(port)),
+            LISTENING => {
+                listening.insert(port);
+            }
             // Connections over loopback come from the container itself. The bytes of an address are in
             // reverse order, so 127.0.0.1 ends with 7F.
             ESTABLISHED | SYN_RECEIVED if !address.ends_with("7F") && address != IPV6_LOOPBACK => {
-                let digits =
-                    remote.split(':').next().and_then(|address| address.get(address.len().checked_sub(8)?..));
-                let bytes =
-                    digits.and_then(|digits| u32::from_str_radix(digits, 16).ok()).unwrap_or(0).to_ne_bytes();
-                connected.push((port, Ipv4Addr::from(bytes)));
+                connected.push((port, parse_ipv4(remote).unwrap_or(Ipv4Addr::UNSPECIFIED)));
             }
             _ => {}
         }
     }
     connected.into_iter().filter(|(port, _)| listening.contains(port)).map(|(_, client)| client).collect()
+}
+
+/// Parses an `ADDRESS:PORT` of these tables: `0500000A:D431` gives 10.0.0.5. Of an IPv6 address, it takes the
+/// last four bytes, which are the address of an IPv4 client of an IPv6 socket.
+fn parse_ipv4(endpoint: &str) -> Option<Ipv4Addr> {
+    let address = endpoint.split(':').next()?;
+    let last_digits = address.get(address.len().checked_sub(8)?..)?;
+    Some(Ipv4Addr::from(u32::from_str_radix(last_digits, 16).ok()?.to_ne_bytes()))
 }
 
 #[cfg(test)]

@@ -18,9 +18,11 @@ use crate::worker::{FailureCause, PreparedContainer};
 const START_HOOKS_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Runner {
-    /// Runs the `post_start` hooks unless they have run already. If a hook fails, the container is stopped,
-    /// and the task fails. Returns false in this case, and if the task should stop: the runner then has to
-    /// decide on the next step.
+    /// Runs the `post_start` hooks that have not run yet. Returns true if the caller can go on to monitor the
+    /// container.
+    ///
+    /// Returns false if the task is told to stop, or if a hook fails. After a failure, the container is
+    /// stopped, and the task fails.
     pub(super) async fn run_post_start_hooks(&mut self, started: &Started) -> bool {
         // Without the record of the prepared container, its hooks are unknown.
         let Some(prepared) = &self.prepared else { return true };
@@ -77,33 +79,35 @@ impl Runner {
         };
         let directory = self.worker.components.node_config.task_dir(self.id);
         let mut progress = StopHooks::load(&directory).unwrap_or(StopHooks { started: now(), finished: 0 });
-        let spent = now().duration_since(progress.started);
+        let spent_earlier = now().duration_since(progress.started);
         let start = Instant::now();
-        let record = |progress: StopHooks| {
-            // Without the record, the next agent process repeats the hooks.
+        let save_progress = |progress: StopHooks| {
+            // A failure only means that the next agent process repeats the hooks.
             if let Err(error) = progress.save(&directory) {
                 tracing::warn!(%error, "cannot record the progress of pre_stop hooks");
             }
         };
-        record(progress);
+        save_progress(progress);
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
-        let timeout = prepared.stop_grace.to_duration().saturating_sub(spent);
+        let timeout = prepared.stop_grace.to_duration().saturating_sub(spent_earlier);
         let remaining = prepared.hooks.pre_stop.get(progress.finished..).unwrap_or_default();
         let on_success = || {
             progress.finished += 1;
-            record(progress);
+            save_progress(progress);
             Ok(())
         };
         let result = tokio::select! {
             result = hooks::run(&runtime, &id, "pre_stop", remaining, timeout, on_success) => result,
+            // The container has ended by itself.
             _ = runtime.wait(&id) => Ok(()),
         };
         if let Err(error) = result {
             let reason = format_error(&error);
             tracing::warn!(task = %self.id, reason, "a hook failed; stopping the container anyway");
+            // The task's final status shows this message.
             self.end_message = reason;
         }
-        spent + start.elapsed()
+        spent_earlier + start.elapsed()
     }
 }

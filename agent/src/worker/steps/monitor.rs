@@ -1,5 +1,8 @@
 //! Monitors a running container: its health, its networks, whether it is paused, and its shim, which is the
 //! process that supervises the container.
+//!
+//! Standalone containers are treated differently in several places. They are recognized by `Runner::record`,
+//! which only they have.
 
 use std::convert::Infallible;
 use std::panic::resume_unwind;
@@ -69,18 +72,16 @@ impl Runner {
             Some(prepared) => (prepared.ports.clone(), prepared.addresses.clone()),
             None => Default::default(),
         };
-        let (network_sender, mut networks) =
-            watch::channel(NetworkState { addresses, problem: String::new() });
-        let (shim_error_sender, mut shim_error) = watch::channel(String::new());
-        let (health_sender, mut health) = watch::channel(ContainerHealth::Starting);
-        // This comes before the container is inspected, so that a pause during the inspection is noticed
-        // below.
+        let (network_sender, networks) = watch::channel(NetworkState { addresses, problem: String::new() });
+        let (shim_error_sender, shim_error) = watch::channel(String::new());
+        // This comes before the container is inspected, so that `handle_events` notices a pause during the
+        // inspection.
         self.pauses.mark_unchanged();
-        let mut container = RunningContainer {
+        let container = RunningContainer {
             pid: u32::try_from(started.pid).ok(),
             ports,
-            networks: networks.clone(),
-            shim_error: shim_error.clone(),
+            networks,
+            shim_error,
             restarts: self.local_restarts.describe(),
             paused: self.is_paused().await,
         };
@@ -91,30 +92,43 @@ impl Runner {
         if let Some(task) = task {
             self.worker.record_directories(&task);
         }
-        // Only containers that were created through Docker's API have a record. Docker reports that a
-        // container is unhealthy, but does not stop it.
-        let stops_unhealthy = self.record.is_none();
+        self.handle_events(container, health_monitor, network_sender, shim_error_sender).await;
+    }
 
-        // Start the watchers, and handle their events until the container ends or has to stop.
+    /// Starts the watchers of a running container, and handles their events until it ends or has to stop. The
+    /// two senders belong to the receivers in `container`.
+    async fn handle_events(
+        &mut self,
+        mut container: RunningContainer,
+        health_monitor: Option<HealthMonitor>,
+        network_sender: watch::Sender<NetworkState>,
+        shim_error_sender: watch::Sender<String>,
+    ) {
+        let mut networks = container.networks.clone();
+        let mut shim_error = container.shim_error.clone();
+        let (health_sender, mut health) = watch::channel(ContainerHealth::Starting);
+        // As in Docker, an unhealthy standalone container is reported, but not stopped.
+        let stops_unhealthy = self.record.is_none();
         let worker = self.worker.clone();
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
         let mut assignment = self.assignment.clone();
         let mut pauses = self.pauses.clone();
-        // The networks are maintained in a Tokio task of its own, which is polled while the loop below
-        // handles another event. As a branch of that loop, it could be suspended while it holds a lock of the
-        // node's network, and block all other tasks.
+        // The networks are maintained in a separate Tokio task. As a branch of the loop below, this work
+        // would be suspended while the loop handles another event. It might hold a lock of the node's network
+        // then, and block all other tasks.
         let network_worker = worker.clone();
-        let task = self.id;
-        let assigned = self.assignment.clone();
+        let task_id = self.id;
+        let network_assignment = self.assignment.clone();
         let mut maintaining_networks = AbortOnDropHandle::new(tokio::spawn(async move {
-            network_worker.maintain_networks(task, assigned, network_sender).await
+            network_worker.maintain_networks(task_id, network_assignment, network_sender).await
         }));
         let mut watching_shim = pin!(watch_shim(runtime.clone(), self.id, shim_error_sender));
         let mut unhealthy = pin!(run_health_checks(health_monitor, stops_unhealthy, health_sender));
         let mut exit = pin!(runtime.wait(&id));
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut shutting_down = pin!(Self::wait_for_shutdown_turn(self.id, worker.stop_later.subscribe()));
+        // `return` only leaves this block, so the clean-up after it always runs.
         async {
             loop {
                 tokio::select! {
@@ -134,7 +148,8 @@ impl Runner {
                     // The machine shuts down. Containers stop before their dependencies.
                     () = &mut shutting_down => {
                         self.set_failure(SHUTDOWN_REASON.to_owned(), FailureCause::Node);
-                        // The container may run on its new node already, so this copy must not run again.
+                        // A container that is paused for a live migration may already run on its new node.
+                        // This copy must not run again, so it is killed without a grace period.
                         if worker.is_held_for_move(self.id) {
                             return self.stop_with(StopSignal::Own(libc::SIGKILL), Duration::ZERO).await;
                         }
@@ -212,8 +227,8 @@ impl Runner {
         }
         let state = if has_health_check { TaskState::Starting } else { TaskState::Running };
         self.report(Status { at: to_timestamp(started.started_at), ..container.status(state) });
-        // After a restart of the agent, `report` ignores a state that the task had reached before. The
-        // message, or whether the container is paused, may have changed since then.
+        // After a restart of the agent, `report` ignores a state that the task had reached before. But the
+        // message or the pause may have changed since then, so these are compared and reported separately.
         if let (Some(state), Some(last)) = (self.observed.state, self.worker.components.reports.get(self.id))
         {
             let current = container.status(state);
@@ -223,7 +238,8 @@ impl Runner {
         }
     }
 
-    /// Reports that the container has become healthy or unhealthy.
+    /// Reports a change of the container's health. A task of a service only gets here when it has become
+    /// healthy, and then counts as running; `run_health_checks` returns when it is unhealthy.
     fn report_health(&mut self, health: ContainerHealth, container: &RunningContainer) {
         match &mut self.record {
             Some(record) => {

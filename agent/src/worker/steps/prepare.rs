@@ -1,5 +1,9 @@
 //! Prepares a task for its start: pulls the image, and creates the root filesystem, the network, the volumes
 //! and the files that the container needs.
+//!
+//! Paths of the stack's Compose project reach a container in two ways. *Project files* are read-only mounts.
+//! A *project directory* is a writable mount, which is stored as a volume. Only standalone containers have a
+//! `lifecycle`.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -70,50 +74,80 @@ impl Runner {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
         }
-        let worker = self.worker.clone();
-        let mut assignment = self.assignment.clone();
-
-        // Get the project files, the secrets and the image.
-        if spec.uses_project_files() {
-            self.report(Status::new(TaskState::Preparing, "getting the files of the project"));
-            let downloading = Box::pin(worker.components.secrets.project_files().download(self.id, spec));
-            tokio::select! {
-                downloaded = downloading => if let Err(error) = downloaded {
-                    return self.report_failure(PreparationFailure::temporary(error)).await;
-                },
-                () = Self::wait_until_stopping(&mut assignment) => return,
-            }
+        if !self.download_project_files(spec).await {
+            return;
         }
         self.report(Status::new(TaskState::Preparing, format!("getting image {}", spec.image)));
         // From now on, there may be something to clean up when the task ends.
         self.observed.has_leftovers = true;
-        // The controller sends secrets and configs before the task. They are missing only if the machine was
-        // restarted, or if they could not be stored.
-        tokio::select! {
-            stored = worker.components.secrets.wait_for_files(&spec.files) => if let Err(error) = stored {
-                return self.report_failure(PreparationFailure::temporary(error)).await;
-            },
-            () = Self::wait_until_stopping(&mut assignment) => return,
+        if !self.wait_for_secrets(spec).await {
+            return;
         }
         let Some(image) = self.pull_image(spec).await else { return };
         if image.is_ok() && !self.wait_for_volumes(task, spec).await {
             return;
         }
 
-        // Create the container's resources. The permit limits how many tasks start at the same time.
-        // `acquire_owned` fails only if the semaphore is closed, which never happens.
-        self.permit = worker.start_permits.clone().acquire_owned().await.ok();
+        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
+        // semaphore is closed, which never happens.
+        self.permit = self.worker.start_permits.clone().acquire_owned().await.ok();
+        // If the task has to stop by now, even a failed pull is not reported.
         if !self.should_run() {
             return;
         }
-        // If the task has to stop by now, a failed pull is not reported.
-        let image = match image {
-            Ok(image) => image,
-            Err(error) => return self.report_failure(error.into()).await,
+        match image {
+            Ok(image) => self.create_resources(task, spec, &image).await,
+            Err(error) => self.report_failure(error.into()).await,
+        }
+    }
+
+    /// Downloads the files of the Compose project, if the task needs any. Returns false if the task has
+    /// failed or is to stop.
+    async fn download_project_files(&mut self, spec: &ContainerSpec) -> bool {
+        if !spec.uses_project_files() {
+            return true;
+        }
+        let worker = self.worker.clone();
+        let mut assignment = self.assignment.clone();
+        self.report(Status::new(TaskState::Preparing, "getting the files of the project"));
+        let downloading = Box::pin(worker.components.secrets.project_files().download(self.id, spec));
+        let downloaded = tokio::select! {
+            downloaded = downloading => downloaded,
+            () = Self::wait_until_stopping(&mut assignment) => return false,
         };
+        let Err(error) = downloaded else { return true };
+        self.report_failure(PreparationFailure::temporary(error)).await;
+        false
+    }
+
+    /// Waits until the node has the task's secrets and configs. Returns false if the task has failed or is to
+    /// stop.
+    ///
+    /// The controller sends them before the task, so they are missing only if the machine was restarted, or
+    /// if they could not be stored.
+    async fn wait_for_secrets(&mut self, spec: &ContainerSpec) -> bool {
+        let worker = self.worker.clone();
+        let mut assignment = self.assignment.clone();
+        let stored = tokio::select! {
+            stored = worker.components.secrets.wait_for_files(&spec.files) => stored,
+            () = Self::wait_until_stopping(&mut assignment) => return false,
+        };
+        let Err(error) = stored else { return true };
+        self.report_failure(PreparationFailure::temporary(error)).await;
+        false
+    }
+
+    /// Creates what the container needs on this node, and reports the result.
+    async fn create_resources(
+        &mut self,
+        task: &TaskAssignment,
+        spec: &ContainerSpec,
+        image: &Arc<ImageRecord>,
+    ) {
+        let worker = self.worker.clone();
         let is_standalone = task.lifecycle().is_some();
         if is_standalone {
-            let creating = worker.create_container(task, spec, &image);
+            let creating = worker.create_container(task, spec, image);
             return match run_with_permit(&mut self.permit, creating).await {
                 Ok(()) => self.report_created(),
                 Err(failure) => self.report_failure(failure).await,
@@ -121,7 +155,7 @@ impl Runner {
         }
         // The runtime can start slow kernel work in advance.
         worker.components.runtime.prepare_create();
-        let preparing = worker.prepare_container(task, spec, &image);
+        let preparing = worker.prepare_container(task, spec, image);
         let prepared = run_with_permit(&mut self.permit, preparing).await;
         // Conflicts in the task's project directories are reported before the task runs.
         worker.report_directories(task).await;
@@ -144,9 +178,12 @@ impl Runner {
     /// Waits until the task may use its volumes. Returns false if the preparation ends here: the task has to
     /// stop, or the rest is postponed until its start.
     async fn wait_for_volumes(&mut self, task: &TaskAssignment, spec: &ContainerSpec) -> bool {
-        // A plugin may attach a volume to only one node, and the slot's previous task may still use the
-        // volume on another node. So the task is prepared only when it starts. This also applies to a task
-        // with a project directory, whose new files must not reach the previous task.
+        // A task can be prepared in advance, while the slot's previous task still runs. Some volumes do not
+        // allow that, so the task is reported as ready without a `PreparedContainer`, and `start` sends it
+        // back here:
+        // * A plugin may attach a volume to only one node, and the previous task may be on another one.
+        // * A volume with a standby may only be used on the node that is its writer at present.
+        // * The new files of a project directory must not reach the previous task.
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
         let is_prepared_late = !task.plugin_volumes.is_empty()
             || !task.standby_volumes.is_empty()
@@ -202,6 +239,7 @@ impl Runner {
 
     /// Reports the progress of a pull.
     fn report_progress(&self, progress: &PullProgress) {
+        // During a restart without controllers, the task has to keep its final status.
         if let Some(text) = progress.text()
             && !self.is_restarting
         {
@@ -228,8 +266,9 @@ impl Worker {
     /// Returns the log driver of a task that selects none.
     fn choose_default_log_driver(&self, task: &TaskAssignment) -> LogDriver {
         self.components.node_config.log_driver.unwrap_or_else(|| {
-            // Tools read the file `LogPath` of Docker's containers. A container of an earlier version keeps
-            // its format.
+            // Tools read the JSON file that Docker names in `LogPath`, so standalone containers get this
+            // format. A container that already has a log in Wharf's own format, from an older agent, keeps
+            // it.
             let needs_json = task.lifecycle().is_some() && !has_local_files(&self.log_dir(task.id));
             if needs_json { LogDriver::JsonFile } else { LogDriver::default() }
         })
@@ -243,12 +282,15 @@ impl Worker {
         spec: &ContainerSpec,
         image: &Arc<ImageRecord>,
     ) -> Result<(), PreparationFailure> {
-        match self.mount_root(task, spec, image, Fill::Empty).await {
-            // A plugin gets another attempt at the start. Its error then reaches the client, even if the
-            // container is removed after a failure (`docker run --rm`).
-            Err(failure) if !failure.is_permanent && !task.plugin_volumes.is_empty() => {}
-            mounted => drop(mounted?),
+        if let Err(failure) = self.mount_root(task, spec, image, Fill::Empty).await {
+            // A volume plugin gets another attempt at the start. Its error then reaches the client, even if
+            // the container is removed after a failure (`docker run --rm`).
+            let is_retried_at_start = !failure.is_permanent && !task.plugin_volumes.is_empty();
+            if !is_retried_at_start {
+                return Err(failure);
+            }
         }
+        // The volumes of plugins are only mounted while the program runs.
         self.unmount_plugin_volumes(task.id).await;
         self.store_image(task.id, image).map_err(PreparationFailure::temporary)
     }
@@ -263,7 +305,7 @@ impl Worker {
     ) -> Result<MountedRoot, PreparationFailure> {
         let CheckedSettings { user_namespace, mounts, .. } = self.check_settings(task, spec, image)?;
         let rootfs = self.components.images.prepare(task.id, image, user_namespace.clone()).await?;
-        // Only services have directories.
+        // Only standalone containers get here, and they have no project directories.
         let directories = None;
         let mounts = self
             .create_mounts(task, mounts, rootfs.clone(), user_namespace.clone(), directories, fill)
@@ -279,6 +321,7 @@ impl Worker {
         image: &ImageRecord,
     ) -> Result<CheckedSettings, SpecError> {
         let node_config = &self.components.node_config;
+        // The command is only checked here.
         spec::choose_command(spec, &image.config)?;
         let user_namespace =
             if spec.isolation.host_users { None } else { node_config.user_namespace.clone() };
@@ -314,6 +357,8 @@ impl Worker {
         }
         let networks = list_requested_networks(spec);
         let links = find_named_links(&spec.extra_hosts);
+        // The stack whose services the container finds first in DNS. Containers that were created at the
+        // Docker socket of a node form a stack of their own for this.
         let naming_stack =
             task.service.parse().map_or_else(|_| task.stack.clone(), |service| find_naming_stack(&service));
         let options = AttachOptions {
@@ -342,8 +387,7 @@ impl Worker {
         let components = &self.components;
         let node_config = &self.components.node_config;
         let settings = self.check_settings(task, spec, image)?;
-        let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: mut requests } =
-            settings;
+        let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: requests } = settings;
         let rootfs = components.images.prepare(task.id, image, user_namespace.clone());
         let attached = self.attach(task, spec, mac_address);
         // The root filesystem and the network are created in parallel, as they are independent. If one of
@@ -353,37 +397,8 @@ impl Worker {
         let attached = attached?;
         let task_dir = node_config.task_dir(task.id);
 
-        // Create the mounts: volumes, project files, secrets and configs. A standalone container has got its
-        // volumes when it was created, and a moved one on its old node.
-        let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
-        let first_id =
-            user_namespace.as_ref().map_or(0, wharf_image::rootfs::mounts::UserNamespace::first_host_id);
-        let user = spec.user.as_deref().unwrap_or(&image.config.user);
-        Box::pin(self.create_project_files(task.id, spec, (rootfs.as_path(), user), first_id, &mut requests))
-            .await
-            .map_err(PreparationFailure::temporary)?;
-        let directories = self.plan_directories(task, spec, user);
-        let mut mounts = self
-            .create_mounts(task, requests, rootfs.clone(), user_namespace.clone(), directories.clone(), fill)
-            .await?;
-        // This creates an empty file, by which programs detect that they run in a container.
-        let is_directory = false;
-        create_mount_point(&rootfs, Path::new(spec::CONTAINER_MARK), is_directory, first_id)
-            .map_err(PreparationFailure::temporary)?;
-        let files = components.secrets.write_task_files(task.id, &spec.files, first_id);
-        mounts.extend(files.map_err(PreparationFailure::temporary)?);
-        if user_namespace.is_some() {
-            components.secrets.allow_traversal(task.id, first_id).map_err(PreparationFailure::temporary)?;
-        }
-        if spec.uses_project_files() {
-            self.create_inner_mount_points(task.id, &mounts, first_id)
-                .map_err(PreparationFailure::temporary)?;
-        }
-        if let Some(directories) = directories {
-            let all = mounts.clone();
-            let creating = tokio::task::spawn_blocking(move || directories.create_mount_points(&all));
-            creating.await.map_err(PreparationFailure::temporary)?;
-        }
+        let mounts =
+            self.create_all_mounts(task, spec, image, &rootfs, user_namespace.as_ref(), requests).await?;
 
         // Write the files for `/etc`, and create the spec for the runtime.
         let hosts = self.resolve_links(&spec.extra_hosts, attached.as_ref())?;
@@ -404,6 +419,7 @@ impl Worker {
         let mut container = spec::create_container_spec(task, spec, &image.config, context)?;
         insert_encrypted_values(&components.secrets, &spec.files, &node_config.tasks_dir, &mut container.env)
             .map_err(PreparationFailure::temporary)?;
+        // A container with a replicated volume may only run under a lease, which its shim enforces.
         container.lease = self.find_lease(task).map_err(PreparationFailure::temporary)?;
         if !task.devices.is_empty() {
             let added =
@@ -426,16 +442,67 @@ impl Worker {
             image_id: image.config_digest.to_string(),
             failure: None,
             failure_cause: FailureCause::Unknown,
-            exposed_port: image
-                .config
-                .exposed_ports
-                .iter()
-                .filter_map(|port| port.trim_end_matches("/tcp").parse().ok())
-                .min(),
+            exposed_port: find_lowest_tcp_port(image),
         })
     }
 
-    /// Mounts the volumes that have `driver_opts` or a plugin, and creates the mounts of a container.
+    /// Creates all mounts of a container: project files, volumes, bind mounts, secrets and configs.
+    async fn create_all_mounts(
+        &self,
+        task: &TaskAssignment,
+        spec: &ContainerSpec,
+        image: &ImageRecord,
+        rootfs: &Path,
+        user_namespace: Option<&UserNamespace>,
+        mut requests: Vec<MountRequest>,
+    ) -> Result<Vec<wharf_runtime::spec::Mount>, PreparationFailure> {
+        let secrets = &self.components.secrets;
+        // Empty volumes get the image's content only once. A standalone container has got it when it was
+        // created, and a moved one on its old node.
+        let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
+        // The node's id for the container's root user.
+        let root_id = user_namespace.map_or(0, UserNamespace::first_host_id);
+        let user = spec.user.as_deref().unwrap_or(&image.config.user);
+        Box::pin(self.create_project_files(task.id, spec, rootfs, user, root_id, &mut requests))
+            .await
+            .map_err(PreparationFailure::temporary)?;
+        let directories = self.plan_directories(task, spec, user);
+        let mut mounts = self
+            .create_mounts(
+                task,
+                requests,
+                rootfs.to_owned(),
+                user_namespace.cloned(),
+                directories.clone(),
+                fill,
+            )
+            .await?;
+        // This creates an empty file, by which programs detect that they run in a container.
+        let is_directory = false;
+        create_mount_point(rootfs, Path::new(spec::CONTAINER_MARK), is_directory, root_id)
+            .map_err(PreparationFailure::temporary)?;
+        let files = secrets.write_task_files(task.id, &spec.files, root_id);
+        mounts.extend(files.map_err(PreparationFailure::temporary)?);
+        // The OCI runtime mounts the secrets as the container's root user, who must be able to reach them.
+        if user_namespace.is_some() {
+            secrets.allow_traversal(task.id, root_id).map_err(PreparationFailure::temporary)?;
+        }
+        // Mounts inside of project files or project directories need their mount points there.
+        if spec.uses_project_files() {
+            self.create_inner_mount_points(task.id, &mounts, root_id)
+                .map_err(PreparationFailure::temporary)?;
+        }
+        if let Some(directories) = directories {
+            let all = mounts.clone();
+            let creating = tokio::task::spawn_blocking(move || directories.create_mount_points(&all));
+            creating.await.map_err(PreparationFailure::temporary)?;
+        }
+        Ok(mounts)
+    }
+
+    /// Makes the volumes of a container ready, and turns `requests` into mounts for the runtime. This mounts
+    /// the volumes that have `driver_opts` or a plugin, sets size limits, and merges the project's files into
+    /// `directories`.
     async fn create_mounts(
         &self,
         task: &TaskAssignment,
@@ -453,11 +520,12 @@ impl Worker {
         let task_dir = self.components.node_config.task_dir(task.id);
         let volume_options = task.volume_options.clone();
         let node_config = self.components.node_config.clone();
-        let volumes = task.container.iter().flat_map(ContainerSpec::volume_names);
-        // The volume of a plugin is never new, because it may have had data before.
-        let volumes = volumes.filter(|name| !task.plugin_volumes.contains_key(*name));
+        // `volume_users` removes a new volume again if its task never starts. The volume of a plugin may have
+        // had data before, so it is left out.
+        let names = task.container.iter().flat_map(ContainerSpec::volume_names);
+        let volumes: Vec<String> =
+            names.filter(|name| !task.plugin_volumes.contains_key(*name)).map(str::to_owned).collect();
         let id = task.id;
-        let volumes: Vec<String> = volumes.map(str::to_owned).collect();
         let volume_users = self.volume_users.clone();
         let is_standalone = task.lifecycle().is_some();
         let volume_limits = task.volume_limits.clone();
@@ -465,12 +533,14 @@ impl Worker {
         let standby_volumes = task.standby_volumes.clone();
         let create = move || {
             volume_users.add(id, &volumes);
-            // From now on, the data of a volume with a standby stays in its place.
+            // The task is now registered as a user, so the data of a volume with a standby cannot be moved
+            // after this check.
             standbys
                 .admit(volumes.iter().map(String::as_str), &standby_volumes)
                 .map_err(mounts::MountError::Standby)?;
             if is_standalone {
-                // Users can copy files to the volumes before the first start.
+                // Users can copy files to the volumes before the first start, so they must not be removed as
+                // unused.
                 volume_users.mark_used(id);
             }
             mounted_volumes::mount_all(&node_config.volumes_dir, &volume_options, &node_config.name)?;
@@ -492,4 +562,9 @@ impl Worker {
         let created = tokio::task::spawn_blocking(create).await;
         Ok(created.map_err(PreparationFailure::temporary)??)
     }
+}
+
+/// Returns the lowest TCP port that an image exposes: `443/tcp`, `80` and `53/udp` give 80.
+fn find_lowest_tcp_port(image: &ImageRecord) -> Option<u16> {
+    image.config.exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).min()
 }

@@ -14,13 +14,15 @@ impl Runner {
     /// Starts the prepared container, and waits until it runs. Returns early if the task should stop. If the
     /// start fails, the task ends, and the controllers decide whether another task replaces it.
     pub(in crate::worker) async fn start(&mut self, task: &TaskAssignment) {
+        // With `exec_in`, the task is only a command in the container of another service.
         if let Ok(spec) = &task.container
             && let Some(service) = &spec.exec_in
         {
             return self.start_command(task, spec, service).await;
         }
         if self.prepared.is_none() {
-            // The task has to be prepared again.
+            // The preparation was postponed until the start, or its record is lost. So the runner's next step
+            // is to prepare the task.
             self.observed.is_prepared = false;
             return;
         }
@@ -38,20 +40,24 @@ impl Runner {
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.
         self.block_during_shutdown(Step::Start).await;
         let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else { return };
+        // A task that may start only once stores its start first.
         if !self.record_single_start(task).await {
             return;
         }
         let runtime = self.worker.components.runtime.clone();
+        // From here on, the program may run, and write to its volumes. If the start certainly fails, both
+        // marks are taken back below.
         let new_volumes = self.worker.volume_users.mark_used(self.id);
-        let never_started = std::mem::take(&mut self.never_started);
+        let had_never_started = std::mem::take(&mut self.never_started);
         // The permit limits how many tasks start at the same time.
         match run_with_permit(&mut self.permit, runtime.create(request)).await {
             Ok(started) => {
                 self.started = Some(started);
                 self.observed.container = ObservedContainer::Running;
             }
-            // An earlier agent was stopped before it learned the result of its attempt. If that attempt
-            // failed, the stop may be the reason, so this agent tries again.
+            // An earlier agent ended before it learned the result of its attempt. A container that has
+            // started is taken over. A failed attempt is repeated, because the agent's end may have caused
+            // the failure.
             Err(CreateError::Exists(_)) => {
                 self.update_container_state().await;
                 if self.observed.container == ObservedContainer::None {
@@ -66,7 +72,7 @@ impl Runner {
                 let is_permanent =
                     matches!(error, CreateError::Invalid(_) | CreateError::UnknownRuntime { .. });
                 // After an error of the connection to the shim, the program may have run for a moment.
-                self.never_started = never_started && !matches!(error, CreateError::Io { .. });
+                self.never_started = had_never_started && !matches!(error, CreateError::Io { .. });
                 self.report_failure(PreparationFailure::new(is_permanent, error)).await;
             }
         }

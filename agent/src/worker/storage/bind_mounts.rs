@@ -66,17 +66,17 @@ pub(super) struct BindMount<'a> {
 }
 
 impl BindMount<'_> {
-    /// Checks the source. A missing source is created as an empty directory if the service can write to it,
-    /// unless it should be a file.
+    /// Checks the source. A missing source is created as an empty directory if `create` is set, the mount is
+    /// writable, and the source is not expected to be a file. Any other missing source is an error.
     ///
-    /// Docker creates a directory for every missing source, Swarm for none. A node of a cluster lacks the
-    /// files beside the Compose file, and an empty directory in their place would be noticed late.
+    /// Docker creates a directory for every missing source. But a node of a cluster lacks the files beside
+    /// the Compose file, and an empty directory in their place would be noticed late.
     pub(in crate::worker) fn prepare(&self) -> Result<(), MountError> {
         let covered = self.find_covered();
         match fs::metadata(self.path) {
             Ok(metadata) => self.check(metadata.is_dir(), covered),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !self.create || self.read_only || self.is_file(covered) {
+                if !self.create || self.read_only || self.expects_file(covered) {
                     return Err(self.reject(format!(
                         "{} does not exist, and cannot be mounted at {}. Bind mounts use the node's own disk, not that of the machine \
                          with the Compose file: create it on the node, use configs, or mount a file of the project by its relative path",
@@ -93,7 +93,7 @@ impl BindMount<'_> {
     /// Returns whether the source should be a file, so that an empty directory in its place would be of no
     /// use.
     pub(super) fn needs_file(&self) -> bool {
-        self.is_file(self.find_covered())
+        self.expects_file(self.find_covered())
     }
 
     fn find_covered(&self) -> CoveredContent {
@@ -122,7 +122,7 @@ impl BindMount<'_> {
     }
 
     /// Returns whether a missing source should be a file, by the image's content or by the names.
-    fn is_file(&self, covered: CoveredContent) -> bool {
+    fn expects_file(&self, covered: CoveredContent) -> bool {
         let has_file_name = |path: &Path| {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);

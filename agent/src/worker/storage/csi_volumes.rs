@@ -37,7 +37,8 @@ impl Worker {
     pub(crate) fn list_csi_plugins(&self) -> Vec<(TaskId, u32, CsiRole)> {
         let describe = |task: Arc<TaskAssignment>| {
             let role = task.container.as_ref().ok()?.csi_driver.as_ref()?.role;
-            Some((task.id, self.status(task.id).filter(|status| !status.has_ended())?.pid?, role))
+            let status = self.status(task.id).filter(|status| !status.has_ended())?;
+            Some((task.id, status.pid?, role))
         };
         self.assignments().into_iter().filter_map(describe).collect()
     }
@@ -68,6 +69,8 @@ impl Worker {
             .and_then(|()| fs::set_permissions(&sockets, Permissions::from_mode(0o777)));
         created.map_err(MountError::io("create", &sockets))?;
         bind(sockets, CSI_DIR.into(), Propagation::Rprivate);
+        // A node plugin mounts volumes in this directory. It has the same path in the container, and shared
+        // propagation, so that the node sees these mounts.
         if driver.role.includes(CsiRole::Node) {
             let shared = self.csi_volumes.share_directory(&driver.name);
             let shared =
@@ -77,8 +80,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes a call that the leader has requested, unless `cancelled` ends while an earlier call for the
-    /// volume runs. Once the call has begun, it is finished in any case.
+    /// Makes a call to a driver that the leader has requested. Calls for one volume run one after the other.
+    /// `cancelled` only aborts the wait for an earlier call; once this call has begun, it is finished in any
+    /// case.
     pub(crate) async fn call_csi_plugin(
         self: &Arc<Self>,
         call: CsiCall,
@@ -93,7 +97,7 @@ impl Worker {
             () = cancelled => bail!("the call was cancelled"),
             lock = self.csi_volumes.lock(&call.volume) => lock,
         };
-        // A call that names no task is made without a plugin.
+        // The leader names the plugin's task. An unmount may name none, and then runs without a plugin.
         let plugin = match call.task.parse() {
             Ok(task) => {
                 let connected = self.connect_csi_plugin(task).await;
@@ -101,7 +105,8 @@ impl Worker {
                     anyhow!("CSI driver {} is not ready ({})", call.driver, format_error(&error))
                 })?)
             }
-            // A plugin that is just starting may have more to undo than the mounts.
+            // The node's plugin is just starting. It may have more to undo than the mounts, so the call must
+            // not bypass it.
             Err(_) if self.expects_csi_plugin(&call.driver) => {
                 bail!("CSI driver {} is not ready", call.driver);
             }
@@ -110,6 +115,7 @@ impl Worker {
         Ok(self.csi_volumes.call(&call, plugin, &|task| self.may_have_mounts(task)).await)
     }
 
+    /// Returns whether a node plugin of this driver is assigned here, and has not ended.
     fn expects_csi_plugin(&self, driver: &str) -> bool {
         self.assignments().iter().any(|task| {
             let declared = task.container.as_ref().ok().and_then(|spec| spec.csi_driver.as_ref());
@@ -163,7 +169,7 @@ impl Runner {
         let mut assignment = self.assignment.clone();
         for (name, _) in task.plugin_volumes.iter().filter(|(_, volume)| volume.is_csi) {
             if worker.csi_volumes.find_grant(name, task.id).is_none() {
-                // The controllers know why, and show that instead.
+                // The controllers know the reason for the wait, and show it to users instead of this message.
                 self.set_message(format!("waiting for volume {name}"));
             }
             tokio::select! {

@@ -54,35 +54,43 @@ impl Worker {
         self.directories.subscribe()
     }
 
-    /// Records the directories of a task whose container runs.
+    /// Examines the writable bind mounts of a task whose container runs, and publishes the result in
+    /// `used_directories`. Does nothing if the task has been examined before.
     pub(in crate::worker) fn record_directories(self: &Arc<Self>, task: &TaskAssignment) {
         let Ok(spec) = &task.container else { return };
         let sources: Vec<String> = spec.data_directories().map(str::to_owned).collect();
-        // The tasks of a global service, which have no slot, use the directories of each node.
+        // Slot 0 is the task of a global service. It never continues on another node, so its directories do
+        // not matter.
         if sources.is_empty() || task.slot == 0 || self.directories.borrow().contains_key(&task.id) {
             return;
         }
         // Bind mounts of single files normally do not count: on another node, the file is missing and the
         // task fails. But a file that was initialised from the project would silently be created anew there,
         // so it counts.
-        let copied = spec.mounts.iter().filter(|mount| spec.initial_files.contains_key(&mount.target));
-        let copied: Vec<String> = copied.filter_map(Mount::data_directory).map(str::to_owned).collect();
+        let initialised_files =
+            spec.mounts.iter().filter(|mount| spec.initial_files.contains_key(&mount.target));
+        let initialised_files: Vec<String> =
+            initialised_files.filter_map(Mount::data_directory).map(str::to_owned).collect();
         let worker = self.clone();
         let id = task.id;
-        // A network file system may hang, and the container already runs.
+        // A network file system may hang, so this runs in the background. The container already runs, and
+        // need not wait for it.
         tokio::task::spawn_blocking(move || {
             let shared = &worker.components.node_config.shared_dirs;
             let mounts = match read_mounts("self") {
                 Ok(mounts) => mounts,
                 Err(error) => return tracing::warn!(task = %id, %error, "cannot read the node's mounts"),
             };
-            let is_local =
-                |source: &String| is_on_own_disk(Path::new(source), &mounts, shared, copied.contains(source));
+            let is_local = |source: &String| {
+                is_on_own_disk(Path::new(source), &mounts, shared, initialised_files.contains(source))
+            };
             let found: TaskDirectories =
                 sources.iter().map(|source| (source.clone(), is_local(source))).collect();
             // The task may have been removed meanwhile.
             if worker.tasks.lock().contains_key(&id) {
-                worker.directories.send_modify(|directories| drop(directories.insert(id, found)));
+                worker.directories.send_modify(|directories| {
+                    directories.insert(id, found);
+                });
             }
         });
     }
@@ -93,7 +101,8 @@ impl Worker {
 fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts_file: bool) -> bool {
     let is_shared =
         |path: &Path| shared.iter().any(|root| path.starts_with(root)) || is_on_network(path, mounts);
-    // The first check prevents access to a file server that may not respond.
+    // The path is checked before its links are resolved, too, because resolving would access a file server
+    // that may not respond.
     if is_shared(path) {
         return false;
     }

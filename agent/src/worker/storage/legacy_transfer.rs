@@ -1,5 +1,8 @@
-//! Only for mixed versions: moves a volume if the other agent or the controllers are too old to copy in
-//! rounds. Sends the volume as one archive, and keeps a received copy only if it is identical.
+//! Moves a volume between nodes during an upgrade, if the other agent or the controllers are too old for the
+//! incremental copy of `volume_job`.
+//!
+//! The controller relays these messages: the volume's size, the volume as one archive in chunks, and the size
+//! again with a digest of the files. The receiver keeps its copy only if it has the same digest.
 
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
@@ -34,14 +37,14 @@ impl Worker {
         ensure!(is_volume_name(&request.name), "{:?} is not a valid volume name", request.name);
         self.wait_until_unused(&request.name).await?;
         let directory = volume_data_dir(&self.components.node_config.volumes_dir, &request.name);
-        let measured = directory.clone();
+        let measured_dir = directory.clone();
         let snapshots = Snapshots::of(self.volumes_dir(), &request.name);
         let size = run_blocking(move || {
             snapshots.check_movable()?;
             // A volume that was never used has no directory.
             let mut builder = std::fs::DirBuilder::new();
-            builder.recursive(true).mode(0o755).create(&measured)?;
-            Ok(measure_tree(open_volume(&measured)?)?)
+            builder.recursive(true).mode(0o755).create(&measured_dir)?;
+            Ok(measure_tree(open_volume(&measured_dir)?)?)
         })
         .await?;
         // The size is sent before the data, and once more after it, together with the digest.
@@ -49,11 +52,11 @@ impl Worker {
         // If the controller has closed the stream, the caller ends this call.
         let _ = sender.send(stream_data(Data::Volume(content.clone()))).await;
         let (mut writer, mut chunks) = chunk_writer(FRAME_DATA_SIZE);
-        let packed = directory.clone();
-        let hashed = directory;
+        let packed_dir = directory.clone();
+        let hashed_dir = directory;
         // The archive has the same structure as the directory of a volume on a node: the data is in `_data`.
         let packing = run_blocking(move || {
-            pack_exactly(open_volume(&packed)?, Path::new("_data"), &mut writer)?;
+            pack_exactly(open_volume(&packed_dir)?, Path::new("_data"), &mut writer)?;
             Ok(writer.flush()?)
         });
         let sending = async {
@@ -64,9 +67,9 @@ impl Worker {
                 }
             }
         };
-        // The volume is sent and hashed in parallel, so that each operation finds in memory the data that the
-        // other operation has read.
-        let hashing = run_blocking(move || Ok(fingerprint_tree(open_volume(&hashed)?)?));
+        // The volume is sent and hashed in parallel, so that the two share the page cache, and the disk is
+        // read only once.
+        let hashing = run_blocking(move || Ok(fingerprint_tree(open_volume(&hashed_dir)?)?));
         let (packed, (), digest) = tokio::join!(packing, sending, hashing);
         packed?;
         content.digest = Bytes::copy_from_slice(&digest?);
@@ -104,6 +107,8 @@ impl Worker {
             worker.keep_moved_volume(incoming, request.number)?;
             Ok(expected)
         }));
+        // Passes the chunks of the archive, and then the expected digest, to the closure above. It only ends
+        // if the stream does.
         let forwarding = async {
             let mut expected_sender = Some(expected_sender);
             loop {

@@ -105,32 +105,10 @@ impl MountCall {
         let fs_type = value_of("type").filter(|fs_type| *fs_type != "none");
         let options = split_options(value_of("o").unwrap_or_default(), fs_type.is_some_and(is_cifs));
         let (flags, mut fs_options) = parse_mount_options(options);
-        // The server is named by the option `addr`, or else by the device.
-        let addr_index = fs_options.iter().position(|option| option.starts_with("addr="));
-        let host = match addr_index {
-            Some(index) => {
-                fs_options.get(index).and_then(|option| option.strip_prefix("addr=")).map(str::to_owned)
-            }
-            None => device
-                .zip(fs_type)
-                .and_then(|(device, fs_type)| parse_server_name(device, fs_type))
-                .map(str::to_owned),
-        };
-        let server = match host {
-            Some(host) if fs_type.is_some_and(is_remote) => {
-                Some(resolve(&host).map_err(|error| MountFailure {
-                    reason: format!("cannot resolve the server {host}: {error}"),
-                    is_permanent: false,
-                })?)
-            }
+        let server = match fs_type {
+            Some(fs_type) if is_remote(fs_type) => resolve_server(device, fs_type, &mut fs_options, resolve)?,
             _ => None,
         };
-        if let Some(server) = server {
-            if let Some(index) = addr_index {
-                fs_options.remove(index);
-            }
-            fs_options.push(format!("addr={server}"));
-        }
         let device = device.map(str::to_owned);
         let fs_type = fs_type.map(str::to_owned);
         Ok(MountCall { device, fs_type, flags, options_text: fs_options.join(","), server })
@@ -178,7 +156,7 @@ impl MountCall {
                 let options = format!("type {fs_type}, device {device}, options {options:?}");
                 (format!("the kernel rejects driver_opts ({options}); see its log for details (dmesg)"), true)
             }
-            // The export may be added on the server at any time.
+            // This is not permanent, because the export may be added on the server at any time.
             (Errno::EACCES | Errno::EPERM, Some(server)) => {
                 (format!("the server {server} denies access to {device}: export it to this node"), false)
             }
@@ -189,19 +167,44 @@ impl MountCall {
     }
 }
 
-/// Splits a list of mount options at the commas. For CIFS, two commas in a row stand for one in a value, such
-/// as a password.
+/// Resolves the server of a network file system, and puts its address into the option `addr`. The server is
+/// named by that option, or else by the device. Returns `None` if neither names one.
+fn resolve_server(
+    device: Option<&str>,
+    fs_type: &str,
+    fs_options: &mut Vec<String>,
+    resolve: impl Fn(&str) -> io::Result<IpAddr>,
+) -> Result<Option<IpAddr>, MountFailure> {
+    let addr_index = fs_options.iter().position(|option| option.starts_with("addr="));
+    let host = match addr_index {
+        Some(index) => fs_options[index].strip_prefix("addr="),
+        None => device.and_then(|device| parse_server_name(device, fs_type)),
+    };
+    let Some(host) = host else { return Ok(None) };
+    let server = resolve(host).map_err(|error| MountFailure {
+        reason: format!("cannot resolve the server {host}: {error}"),
+        is_permanent: false,
+    })?;
+    if let Some(index) = addr_index {
+        fs_options.remove(index);
+    }
+    fs_options.push(format!("addr={server}"));
+    Ok(Some(server))
+}
+
+/// Splits a list of mount options at the commas. For CIFS, two commas in a row are an escaped comma in a
+/// value, which stays escaped for the kernel: `password=a,,b,ro` gives `password=a,,b` and `ro`.
 fn split_options(list: &str, is_cifs: bool) -> Vec<String> {
     let mut options: Vec<String> = Vec::new();
-    let mut is_continued = false;
+    let mut follows_two_commas = false;
     for part in list.split(',') {
         match options.last_mut() {
-            Some(option) if is_cifs && is_continued => {
+            Some(option) if is_cifs && follows_two_commas => {
                 option.push_str(",,");
                 option.push_str(part);
-                is_continued = false;
+                follows_two_commas = false;
             }
-            Some(_) if is_cifs && part.is_empty() => is_continued = true,
+            Some(_) if is_cifs && part.is_empty() => follows_two_commas = true,
             _ if part.trim().is_empty() => {}
             _ => options.push(part.trim().to_owned()),
         }

@@ -59,7 +59,8 @@ pub(in crate::worker) enum MountError {
         /// Set if a retry on this node would fail too.
         is_permanent: bool,
     },
-    /// The standby of a volume does not allow its use now.
+    /// A volume that is replicated to a standby node cannot be used now, for example because this node is not
+    /// its writer.
     #[error("{}", format_error(.0))]
     Standby(anyhow::Error),
     /// The volume does not contain the subpath.
@@ -88,7 +89,7 @@ impl MountError {
     }
 }
 
-/// Volumes that get the image's content.
+/// Selects the volumes into which the image's content at their target is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::worker) enum Fill {
     /// All empty volumes, when a container is created.
@@ -160,8 +161,11 @@ pub(in crate::worker) fn unmount(task_dir: &Path) -> io::Result<()> {
     fs::remove_dir(&mapped)
 }
 
-/// Creates one mount. If the container has a user namespace, a volume is mounted at `mount_point` with owners
-/// that are mapped to it. A subpath is mounted beside it.
+/// Turns a request into a mount for the runtime. A volume may need up to two intermediate mounts, the last of
+/// which becomes the source:
+///
+/// * at `mount_point`, with mapped owners, if the container has a user namespace
+/// * at `mount_point` with the extension `subpath`, if only a path inside of the volume is mounted
 fn create_mount(
     request: MountRequest,
     user_namespace: Option<&UserNamespace>,
@@ -198,8 +202,8 @@ fn create_mount(
 }
 
 /// Mounts a path inside of a volume at `mount_point`. Symbolic links cannot lead out of the volume. The
-/// runtime must not get the path itself, because another container can replace a part of it by a link until
-/// the start.
+/// runtime must not get the path itself, because another container could replace a part of it with a link
+/// before the start.
 fn mount_subpath(volume: &Path, subpath: &Path, mount_point: &Path) -> Result<(), MountError> {
     let opened = File::open(volume).and_then(|root| Ok(open_in_root(&root, subpath, OFlags::PATH)?));
     let found = File::from(opened.map_err(|error| match error.kind() {
@@ -211,12 +215,12 @@ fn mount_subpath(volume: &Path, subpath: &Path, mount_point: &Path) -> Result<()
         if found.metadata()?.is_dir() {
             fs::create_dir(mount_point)?;
         } else {
-            drop(File::create_new(mount_point)?);
+            File::create_new(mount_point)?;
         }
         let source = PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd()));
         let none = None::<&str>;
         mount(Some(&source), mount_point, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
-        // Otherwise, the unmount would also remove the mounts below the original.
+        // As a slave mount, its later unmount does not propagate to the mounts below the original.
         Ok(mount(none, mount_point, none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none)?)
     };
     bind().map_err(MountError::io("mount", &volume.join(subpath)))
@@ -243,6 +247,7 @@ fn prepare_volumes(
         // The content for a subpath does not belong at the root of a new volume.
         let initial_content = if subpath.is_none() { content.as_ref() } else { None };
         create_volume(directory, initial_content, ids)?;
+        // A volume that existed before, or a subpath, gets the content only if it is empty.
         if fill == Fill::Empty
             && let Some(content) = content
         {
@@ -267,8 +272,10 @@ fn open_image_directory(rootfs: &Path, path: &Path) -> io::Result<Option<FileHan
 fn fill_volume(volume: &Path, subpath: &Path, content: &FileHandle, ids: &IdMaps) -> io::Result<()> {
     let root = rustix::fs::open(volume, OFlags::PATH | OFlags::CLOEXEC, rustix::fs::Mode::empty())?;
     match open_in_root(root, subpath, OFlags::RDONLY | OFlags::DIRECTORY) {
-        // A subpath can be a file, and a missing one is reported when it is mounted. A file server may deny
-        // the node a directory that the container's user can read.
+        // None of these is an error here:
+        // * `NOTDIR`: a subpath can be a file.
+        // * `NOENT`: `mount_subpath` reports a missing subpath.
+        // * `ACCESS`: a file server may deny the node a directory that the container's user can read.
         Err(OpenError::NOTDIR | OpenError::NOENT | OpenError::ACCESS) => Ok(()),
         opened => fill_if_empty(content, &File::from(opened?), ids),
     }

@@ -1,5 +1,8 @@
-//! Named volumes on the node: their mounts, their removal, and the arrival of volumes that are moved to the
-//! node.
+//! Directories of named volumes on the node: their mounts, their removal, and unfinished copies, such as a
+//! volume that is being moved to the node.
+//!
+//! `volumes` is the directory with a subdirectory for each volume, whose files are in `NAME/_data`. The
+//! leader gives each move of a volume a number.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -114,8 +117,8 @@ impl IncomingVolume {
         let target = self.volumes.join(format!("{BACKUP_PREFIX}{}", self.name));
         match renameat2(AT_FDCWD, &self.directory, AT_FDCWD, &target, RenameFlags::RENAME_NOREPLACE) {
             Ok(()) => self.directory = target,
-            // The backup of a previous leader may not have ended yet. The rules of Wharf do not depend on the
-            // path.
+            // A backup that a previous leader has started may still use that path. This backup then keeps its
+            // unique path, which is harmless, because Wharf finds backups by their tags.
             Err(nix::errno::Errno::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
@@ -136,7 +139,8 @@ impl IncomingVolume {
     /// first call [`sync`](Self::sync), so that the volume is complete even after a power failure. Blocks.
     pub(in crate::worker) fn finish(self) -> io::Result<()> {
         let target = self.volumes.join(&self.name);
-        // Remove the two entries that the directory of an empty volume may contain.
+        // An empty volume of this name is replaced, so its directory and its two possible entries are
+        // removed. `remove_dir` fails if the volume has data.
         if_exists(fs::remove_dir(target.join("_data")))?;
         if_exists(fs::remove_file(target.join(MOVE_NUMBER_FILE)))?;
         if_exists(fs::remove_dir(&target))?;

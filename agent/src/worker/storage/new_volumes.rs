@@ -28,7 +28,7 @@ use crate::worker::Worker;
 pub(in crate::worker) struct VolumeUsers {
     directory: PathBuf,
     volumes: Mutex<BTreeMap<String, VolumeUse>>,
-    /// Flags that are set when a task mounts a volume or starts with it.
+    /// Flags from `watch`, each with the name of its volume.
     watchers: Mutex<Vec<(String, Weak<AtomicBool>)>>,
 }
 
@@ -36,21 +36,21 @@ struct VolumeUse {
     tasks: BTreeSet<TaskId>,
     /// True if the volume was created for these tasks, and none of them has started.
     is_new: bool,
-    /// Time at which the volume had got the files of the image.
+    /// Time at which the agent finished copying the image's files into the volume; `None` before that.
     filled: Option<SystemTime>,
 }
 
 impl VolumeUse {
-    /// Returns whether a volume contains at most files that the agent has copied. Later changes come from a
-    /// user. `directory` contains the directory with the volume's data.
+    /// Returns whether the volume in `directory` can be removed without losing data: it is new, and nobody
+    /// has changed it since the agent copied the image's files. After an error, it is kept.
     fn is_disposable(&self, directory: &Path) -> bool {
-        // The content of a mounted file system is never deleted. It may be large, or on a server that does
-        // not respond.
-        let is_unchanged = |filled| {
-            matches!(is_mounted(directory), Ok(true))
-                || matches!(has_changes_since(directory, filled), Ok(false))
-        };
-        self.is_new && self.filled.is_none_or(is_unchanged)
+        if !self.is_new {
+            return false;
+        }
+        let Some(filled) = self.filled else { return true };
+        // Removing a volume only unmounts a mounted file system, and keeps its content. So it is not searched
+        // for changes: it may be large, or on a server that does not respond.
+        matches!(is_mounted(directory), Ok(true)) || matches!(has_changes_since(directory, filled), Ok(false))
     }
 }
 
@@ -86,15 +86,14 @@ impl VolumeUsers {
         flag
     }
 
+    /// Sets the flags of the volumes for which `is_used` is true.
     fn notify_watchers(&self, is_used: impl Fn(&String) -> bool) {
-        for flag in self
-            .watchers
-            .lock()
-            .iter()
-            .filter(|(name, _)| is_used(name))
-            .filter_map(|(_, flag)| flag.upgrade())
-        {
-            flag.store(true, Ordering::SeqCst);
+        for (name, flag) in self.watchers.lock().iter() {
+            if is_used(name)
+                && let Some(flag) = flag.upgrade()
+            {
+                flag.store(true, Ordering::SeqCst);
+            }
         }
     }
 
@@ -125,16 +124,18 @@ impl VolumeUsers {
     pub(in crate::worker) fn mark_used(&self, task: TaskId) -> Vec<String> {
         let mut volumes = self.volumes.lock();
         self.notify_watchers(|name| volumes.get(name).is_some_and(|volume| volume.tasks.contains(&task)));
-        let new = volumes.iter_mut().filter(|(_, volume)| volume.is_new && volume.tasks.contains(&task));
-        new.map(|(name, volume)| {
-            volume.is_new = false;
-            name.clone()
-        })
-        .collect()
+        let mut were_new = Vec::new();
+        for (name, volume) in volumes.iter_mut() {
+            if volume.is_new && volume.tasks.contains(&task) {
+                volume.is_new = false;
+                were_new.push(name.clone());
+            }
+        }
+        were_new
     }
 
-    /// Reverts [`VolumeUsers::mark_used`], because the program did not start. A volume with files is kept in
-    /// any case. Blocks.
+    /// Reverts [`VolumeUsers::mark_used`], because the program did not start. A volume does not become new
+    /// again if it has files, or if another task uses it, too. Blocks.
     pub(in crate::worker) fn mark_unused(&self, names: &[String]) {
         let mut volumes = self.volumes.lock();
         for name in names {
@@ -162,7 +163,7 @@ impl VolumeUsers {
     /// Returns whether a volume exists and may have data. A volume that was created for tasks has none until
     /// one starts. Blocks.
     pub(super) fn may_have_data(&self, name: &str) -> bool {
-        // While the lock is held, a new volume cannot be removed, after which it would not count as new.
+        // The lock is held for both checks, so that a new volume cannot be removed between them.
         let volumes = self.volumes.lock();
         volumes.get(name).is_none_or(|volume| !volume.is_new) && self.directory.join(name).exists()
     }
@@ -197,7 +198,8 @@ impl Worker {
         // Fails only when the agent exits.
         let removed = tokio::task::spawn_blocking(move || users.remove(task)).await.unwrap_or_default();
         if !removed.is_empty() {
-            // They were listed if the start of the program has failed.
+            // After a failed start, the volumes may be in the inventory, because they counted as used for a
+            // moment.
             self.volumes.remove(&removed);
             self.delete_removed_volumes();
         }

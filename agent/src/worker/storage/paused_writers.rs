@@ -19,18 +19,28 @@ const MARK_FILE: &str = "paused-for-copy";
 /// Number of jobs for which each task is paused. A task can have several volumes.
 pub(in crate::worker) type PauseCounts = tokio::sync::Mutex<BTreeMap<TaskId, usize>>;
 
+/// Task with a container that may write to a volume.
+#[derive(PartialEq, Eq)]
+struct Writer {
+    task: TaskId,
+    is_paused: bool,
+}
+
 /// Paused containers of one volume. Dropping this resumes them.
 pub(super) struct PausedWriters {
     worker: Arc<Worker>,
     volume: String,
-    /// Tasks that were running or paused, and the subset that this job has to resume.
+    /// All writers at the time of the pause.
     writers: Vec<TaskId>,
+    /// The writers that this job has counted in `PauseCounts`: all except those that a user had paused.
     to_resume: Vec<TaskId>,
-    /// Set if another task has used the volume since. It may have ended already.
+    /// Set if a task has mounted the volume or started with it since the pause. That task may have ended
+    /// already, so `list_writers` would miss it.
     has_new_user: Arc<AtomicBool>,
 }
 
 impl PausedWriters {
+    /// Pauses the writers of a volume. After an error, those that were already paused are resumed.
     pub(super) async fn pause(worker: Arc<Worker>, volume: String) -> Result<Self> {
         // This runs in a Tokio task of its own, so that a cancelled caller cannot leave a container paused
         // without a record.
@@ -44,9 +54,10 @@ impl PausedWriters {
                 to_resume: Vec::new(),
             };
             let mut counts = worker.copy_pauses.lock().await;
-            for (task, is_paused) in worker.list_writers(&paused.volume).await? {
+            for Writer { task, is_paused } in worker.list_writers(&paused.volume).await? {
                 paused.writers.push(task);
-                // A container that a user has paused stays paused.
+                // A container that is paused, but not by a job, was paused by a user. It must not be resumed
+                // later.
                 if is_paused && !counts.contains_key(&task) {
                     continue;
                 }
@@ -66,8 +77,8 @@ impl PausedWriters {
     /// Fails if a container may have written to the volume since the pause.
     pub(super) async fn check(&self) -> Result<()> {
         let current = self.worker.list_writers(&self.volume).await?;
-        let are_paused = current.into_iter().eq(self.writers.iter().map(|task| (*task, true)));
-        if are_paused && !self.has_new_user.load(Ordering::SeqCst) {
+        let expected = self.writers.iter().map(|task| Writer { task: *task, is_paused: true });
+        if current.into_iter().eq(expected) && !self.has_new_user.load(Ordering::SeqCst) {
             Ok(())
         } else {
             bail!("a task was started, stopped or resumed during the copy; try again")
@@ -80,6 +91,8 @@ impl PausedWriters {
         let _ = self.start_resuming().await;
     }
 
+    /// Ends this job's pause in the background. A container is resumed when the last job that has paused it
+    /// ends its pause.
     fn start_resuming(&mut self) -> tokio::task::JoinHandle<()> {
         let worker = self.worker.clone();
         let tasks = std::mem::take(&mut self.to_resume);
@@ -107,8 +120,8 @@ impl Drop for PausedWriters {
 }
 
 impl Worker {
-    /// Returns the tasks with a container that may write to a volume, and whether each is paused.
-    async fn list_writers(&self, volume: &str) -> Result<Vec<(TaskId, bool)>> {
+    /// Returns the tasks with a running or paused container that mounts a volume writably.
+    async fn list_writers(&self, volume: &str) -> Result<Vec<Writer>> {
         let mut writers = Vec::new();
         for task in self.assignments() {
             let mut mounts = task.container.iter().flat_map(|spec| &spec.mounts);
@@ -116,7 +129,7 @@ impl Worker {
                 continue;
             }
             match self.components.runtime.inspect(&task.id.to_string()).await {
-                Ok(container) => writers.push((task.id, container.paused)),
+                Ok(container) => writers.push(Writer { task: task.id, is_paused: container.paused }),
                 Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => {}
                 Err(error) => bail!("task {}: {error}", task.name),
             }

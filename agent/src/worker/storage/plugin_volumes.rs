@@ -1,4 +1,4 @@
-//! Connects tasks with the volumes of plugins ([`crate::volumes::plugins`]).
+//! Connects tasks with the volumes of Docker volume plugins ([`crate::volumes::plugins`]) and CSI drivers.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Worker {
         task: &TaskAssignment,
         requests: &mut [MountRequest],
     ) -> Result<(), MountError> {
-        let rejected = |name: &str, source, is_permanent| MountError::Volume {
+        let volume_error = |name: &str, source, is_permanent| MountError::Volume {
             node: self.node_name().to_owned(),
             name: name.to_owned(),
             source,
@@ -33,7 +33,8 @@ impl Worker {
         };
         for name in task.container.iter().flat_map(ContainerSpec::volume_names) {
             let driver = task.plugin_volumes.get(name).map(|volume| volume.driver.as_str());
-            self.check_driver(name, driver).map_err(|error| rejected(name, error, true))?;
+            let is_permanent = true;
+            self.check_driver(name, driver).map_err(|error| volume_error(name, error, is_permanent))?;
         }
         for (name, volume) in &task.plugin_volumes {
             let mounted = if volume.is_csi {
@@ -41,7 +42,9 @@ impl Worker {
             } else {
                 self.plugin_volumes.mount(task.id, name, volume).await
             };
-            let mount_point = mounted.map_err(|error| rejected(name, error, false))?;
+            let is_permanent = false;
+            let mount_point = mounted.map_err(|error| volume_error(name, error, is_permanent))?;
+            // The requests still name the directory that a local volume of this name would have.
             let own_directory = volume_data_dir(self.volumes_dir(), name);
             for request in requests.iter_mut() {
                 if let MountSource::Volume { directory, .. } = &mut request.source
@@ -54,8 +57,11 @@ impl Worker {
         Ok(())
     }
 
-    /// Rejects a volume whose data on this node belongs to another driver. The cluster does not know the
-    /// driver of a volume that it has recovered, and the task would get an empty one.
+    /// Rejects a volume whose data on this node belongs to another driver than `wanted`; `None` is the local
+    /// driver. The task would otherwise get an empty volume.
+    ///
+    /// The node has to check this, because the controllers do not know the driver of a volume that they have
+    /// only learned of from a node's report.
     fn check_driver(&self, name: &str, wanted: Option<&str>) -> Result<()> {
         let actual = match self.plugin_volumes.find_driver(name) {
             Some(driver) if Some(driver.as_str()) != wanted => driver,
@@ -72,8 +78,9 @@ impl Worker {
         if !self.plugin_volumes.has_mounts(task) {
             return;
         }
-        // Mounts with mapped owners would keep the file systems in use. The task's clean-up reports an error
-        // of this call.
+        // The task's own bind mounts of these volumes, such as those with mapped owners, would keep the file
+        // systems busy. An error is ignored here, because the task's clean-up repeats the call, and reports
+        // it.
         let _ = mounts::unmount(&self.task_dir(task));
         self.plugin_volumes.unmount(task).await;
     }
@@ -88,8 +95,9 @@ impl Worker {
         is_volume_name(name) && self.plugin_volumes.find_driver(name).is_some()
     }
 
-    /// Removes a volume from its plugin and from this node, and retries until the plugin agrees. Returns the
-    /// same as [`Worker::remove_volumes`].
+    /// Removes a volume from its plugin and from this node, and retries until the plugin agrees. Gives up if
+    /// a task that is to run needs the volume. The result contains the name if nothing remains to be done, as
+    /// for [`Worker::remove_volumes`].
     pub(crate) async fn remove_plugin_volume(&self, name: String) -> Vec<String> {
         // The lock is held until the end. Otherwise, a repeated request could remove a later volume of this
         // name.

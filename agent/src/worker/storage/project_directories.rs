@@ -7,6 +7,9 @@
 //! * After a task has ended, `release_directories` merges the version of the newest remaining task again.
 //! * Periodically, `examine_directories` notices the first write to a copy, reports conflicts, and removes
 //!   unused copies that nothing has written to.
+//!
+//! A copy is *unwritten* until a container changes it. Any node can make such a copy again, so it does not
+//! tie its tasks to this node. After the first write, the cluster *places* the volume on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,10 +40,12 @@ pub type Conflicts = BTreeMap<String, Vec<String>>;
 /// Directories of projects on this node.
 #[derive(Default)]
 pub(in crate::worker) struct ProjectDirectories {
-    /// The mounts that each task has merged. They are remembered because a task can end without its
-    /// assignment. The lock is also held while the agent changes or examines a copy, so that it never
-    /// mistakes its own changes for changes of a container.
-    lock: Mutex<BTreeMap<TaskId, Vec<DirectoryMount>>>,
+    /// The mounts that each task has merged. They are remembered because the task may no longer be assigned
+    /// when it ends.
+    ///
+    /// The lock is also held while the agent changes or examines a copy, so that it never mistakes its own
+    /// changes for changes of a container.
+    merged: Mutex<BTreeMap<TaskId, Vec<DirectoryMount>>>,
     conflicts: watch::Sender<Conflicts>,
 }
 
@@ -60,6 +65,7 @@ pub(in crate::worker) struct TaskDirectoryMounts {
     mounts: Vec<PlannedMount>,
 }
 
+/// Mount of a project directory, with its path in the container.
 struct PlannedMount {
     directory: DirectoryMount,
     target: PathBuf,
@@ -92,23 +98,27 @@ impl TaskDirectoryMounts {
     ) -> Result<(), MountError> {
         let user = find_user(rootfs, &self.user);
         let targets = || requests.iter().map(|request| request.target.as_path());
-        let mut merged = self.directories.lock.lock();
+        let mut merged = self.directories.merged.lock();
         merged.insert(self.task, self.mounts.iter().map(|mount| mount.directory.clone()).collect());
         for mount in &self.mounts {
             let DirectoryMount { source, volume, subpath, version, .. } = &mount.directory;
-            let fail = |source, is_permanent| MountError::Volume {
+            let volume_error = |source, is_permanent| MountError::Volume {
                 node: self.node.clone(),
                 name: volume.clone(),
                 source,
                 is_permanent,
             };
+            let reject = |error: anyhow::Error| volume_error(error, true);
+            let fail_for_now = |error: anyhow::Error| volume_error(error, false);
             if self.mounted.contains(volume) {
-                return Err(fail(anyhow!("it has a driver or driver_opts, so it cannot be {source}"), true));
+                return Err(reject(anyhow!("it has a driver or driver_opts, so it cannot be {source}")));
             }
             let copy = DirectoryCopy::new(&self.volumes_dir, volume);
             let path = Path::new(source);
             let target = mount.target.as_path();
+            // If another mount contains the target, the image's content at the target is not visible.
             let is_covered = targets().any(|other| other != target && target.starts_with(other));
+            // This only serves to ask whether the container expects a file at the target.
             let bind = BindMount {
                 path,
                 target,
@@ -117,28 +127,26 @@ impl TaskDirectoryMounts {
                 rootfs: (!is_covered).then_some(rootfs),
                 node: &self.node,
             };
-            if version.is_empty()
-                && !copy.contains(&DirectoryCopy::locate_content(subpath))
-                && bind.needs_file()
-            {
-                return Err(fail(
-                    anyhow!(
-                        "{source} does not exist in the project, and {} needs a file: add it",
-                        target.display()
-                    ),
-                    true,
-                ));
+            // An empty version means that the project lacks the path. Unless the copy has it, it would become
+            // an empty directory.
+            let is_missing = version.is_empty() && !copy.contains(&DirectoryCopy::locate_content(subpath));
+            if is_missing && bind.needs_file() {
+                let error = anyhow!(
+                    "{source} does not exist in the project, and {} needs a file: add it",
+                    target.display()
+                );
+                return Err(reject(error));
             }
             copy.create(self.placed.contains(volume))
                 .and_then(|()| self.merge(&copy, mount, &Vec::from_iter(targets()), user))
                 .with_context(|| format!("cannot bring the files of {source}"))
-                .map_err(|error| fail(error, false))?;
+                .map_err(fail_for_now)?;
         }
         Ok(())
     }
 
-    /// Merges the files of one mount into its copy. `targets` are the targets of all mounts of the container.
-    /// Blocks.
+    /// Merges the files of one mount into its copy. `targets` are the targets of all mounts of the container,
+    /// and `user` has the ids of the container's user and group. Blocks.
     fn merge(
         &self,
         copy: &DirectoryCopy,
@@ -148,7 +156,7 @@ impl TaskDirectoryMounts {
     ) -> io::Result<()> {
         let DirectoryMount { subpath, version, lineage, .. } = &mount.directory;
         let files = self.secrets.project_files();
-        let listing = (!version.is_empty()).then(|| files.read_listing(version)).transpose()?;
+        let listing = if version.is_empty() { None } else { Some(files.read_listing(version)?) };
         let mount_points: Vec<String> =
             targets.iter().filter_map(|inner| mount.locate_inner(inner, targets.iter().copied())).collect();
         copy.merge(&Delivery {
@@ -163,7 +171,7 @@ impl TaskDirectoryMounts {
 
     /// Creates the mount points of the container's mounts that are inside of its directories. Blocks.
     pub(in crate::worker) fn create_mount_points(&self, mounts: &[runtime::Mount]) {
-        let _lock = self.directories.lock.lock();
+        let _lock = self.directories.merged.lock();
         for outer in &self.mounts {
             let copy = DirectoryCopy::new(&self.volumes_dir, &outer.directory.volume);
             for inner in mounts {
@@ -172,15 +180,33 @@ impl TaskDirectoryMounts {
                 else {
                     continue;
                 };
-                // The runtime follows links on the way within the container, and reports what it cannot
-                // create.
-                if let Err(error) =
-                    copy.create_mount_point(&path, find_source(inner).is_none_or(Path::is_dir))
-                {
+                let is_directory = find_source(inner).is_none_or(Path::is_dir);
+                // A failure is left to the runtime. Unlike this call, it follows links within the container,
+                // and it reports a mount point that it cannot create either.
+                if let Err(error) = copy.create_mount_point(&path, is_directory) {
                     tracing::debug!(volume = outer.directory.volume, path, %error, "cannot create a mount point");
                 }
             }
         }
+    }
+}
+
+/// Project directory of a task that is still active after another task has ended.
+struct RemainingMount<'a> {
+    spec: &'a ContainerSpec,
+    plan: &'a TaskDirectoryMounts,
+    mount: &'a PlannedMount,
+}
+
+impl RemainingMount<'_> {
+    /// Merges the task's version of the files into the copy again. Blocks.
+    fn merge_again(&self) -> io::Result<()> {
+        let DirectoryMount { volume, subpath, .. } = &self.mount.directory;
+        let copy = DirectoryCopy::new(&self.plan.volumes_dir, volume);
+        let targets = Vec::from_iter(self.spec.mounts.iter().map(|mount| Path::new(&mount.target)));
+        // The present owner of the directory stands in for the container's user.
+        let owner = copy.find_owner(&DirectoryCopy::locate_content(subpath))?;
+        self.plan.merge(&copy, self.mount, &targets, owner)
     }
 }
 
@@ -196,7 +222,8 @@ impl Worker {
         spec.directory_mounts().next()?;
         let mounts = spec.mounts.iter().filter_map(|mount| {
             let MountKind::Directory(directory) = &mount.kind else { return None };
-            // The agent changes nothing in a directory that the node has had before.
+            // "In place" means that an existing directory of the node is mounted directly. The agent changes
+            // nothing in it.
             (!directory.is_in_place).then(|| PlannedMount {
                 directory: directory.clone(),
                 target: Path::new(&mount.target).components().collect(),
@@ -226,8 +253,11 @@ impl Worker {
         let containers = task.into_iter().flat_map(|task| &task.container);
         let assigned: Vec<DirectoryMount> =
             containers.flat_map(ContainerSpec::directory_mounts).cloned().collect();
+        // Most tasks have no directories, and need no blocking work. This async code must not wait for the
+        // lock, so if it is taken, `merge_remaining` finds out.
         let directories = &self.project_directories;
-        if assigned.is_empty() && directories.lock.try_lock().is_some_and(|merged| !merged.contains_key(&id))
+        if assigned.is_empty()
+            && directories.merged.try_lock().is_some_and(|merged| !merged.contains_key(&id))
         {
             return;
         }
@@ -239,35 +269,42 @@ impl Worker {
     /// Merges the files of the remaining tasks into the copies that the task `ended` has used. `assigned` are
     /// that task's mounts, in case no merge of it is remembered. Blocks.
     fn merge_remaining(&self, ended: TaskId, assigned: Vec<DirectoryMount>) {
-        let mut merged = self.project_directories.lock.lock();
+        let mut merged = self.project_directories.merged.lock();
         let released = merged.remove(&ended).unwrap_or(assigned);
-        let has_begun = |id| {
-            self.status(id).is_some_and(|now| now.state >= TaskState::Preparing && !now.state.is_final())
+        let is_active = |id| {
+            self.status(id)
+                .is_some_and(|status| status.state >= TaskState::Preparing && !status.state.is_final())
         };
         let mut tasks = self.assignments();
-        tasks.retain(|task| task.id != ended && has_begun(task.id));
+        tasks.retain(|task| task.id != ended && is_active(task.id));
+        // `select_merges` expects the oldest task first.
         tasks.sort_by_key(|task| task.id);
-        // The user is left empty here. Below, the owner of each directory stands for the user of its
-        // container.
-        let plans = Vec::from_iter(tasks.iter().filter_map(|task| {
-            let spec = task.container.as_ref().ok()?;
-            Some((spec, self.plan_directories(task, spec, "")?))
-        }));
-        let mounts = Vec::from_iter(
-            plans.iter().flat_map(|(spec, plan)| plan.mounts.iter().map(move |mount| (*spec, plan, mount))),
-        );
-        let remaining = Vec::from_iter(mounts.iter().map(|(_, _, mount)| &mount.directory));
-        for position in select_merges(&released, &remaining) {
-            let (spec, plan, mount) = mounts[position];
-            let DirectoryMount { volume, subpath, .. } = &mount.directory;
-            let copy = DirectoryCopy::new(&plan.volumes_dir, volume);
-            let targets = Vec::from_iter(spec.mounts.iter().map(|mount| Path::new(&mount.target)));
-            let owner = copy.find_owner(&DirectoryCopy::locate_content(subpath));
-            // A task that has not got its files yet merges them itself.
-            if let Err(error) = owner.and_then(|owner| plan.merge(&copy, mount, &targets, owner))
-                && merged.contains_key(&plan.task)
+        let mut plans = Vec::new();
+        for task in &tasks {
+            // The plan's user is not needed, because `merge_again` finds it in another way.
+            if let Ok(spec) = &task.container
+                && let Some(plan) = self.plan_directories(task, spec, "")
             {
-                tracing::warn!(volume, task = %plan.task, %error, "cannot bring back the files of a task");
+                plans.push((spec, plan));
+            }
+        }
+        let mut remaining = Vec::new();
+        for (spec, plan) in &plans {
+            for mount in &plan.mounts {
+                remaining.push(RemainingMount { spec, plan, mount });
+            }
+        }
+        let directories = Vec::from_iter(remaining.iter().map(|remaining| &remaining.mount.directory));
+        for position in select_merges(&released, &directories) {
+            let selected = &remaining[position];
+            let task = selected.plan.task;
+            // A failure does not matter for a task that has not merged its files yet, because it will do so
+            // before it starts.
+            if let Err(error) = selected.merge_again()
+                && merged.contains_key(&task)
+            {
+                let volume = &selected.mount.directory.volume;
+                tracing::warn!(volume, task = %task, %error, "cannot bring back the files of a task");
             }
         }
     }
@@ -280,37 +317,51 @@ impl Worker {
     /// Looks for the first writes to copies and for conflicts, and removes unwritten copies that no task
     /// needs. Blocks.
     pub(super) fn examine_directories(&self) {
-        let volumes_dir = &self.components.node_config.volumes_dir;
-        // A task is assigned before it takes the lock, so each one that has got a copy is seen here.
-        let _lock = self.project_directories.lock.lock();
+        // A task is assigned before it takes this lock to create a copy. So each task that has a copy is in
+        // the assignments that are read under the lock.
+        let _lock = self.project_directories.merged.lock();
         let assigned = self.assignments();
-        // The mounts of a task that is no longer assigned are unknown, and it may still run.
+        self.remove_unused_copies(&assigned);
+        self.publish_conflicts(&assigned);
+    }
+
+    /// Removes the copies that are still unwritten, and that no task needs. Blocks.
+    fn remove_unused_copies(&self, assigned: &[Arc<TaskAssignment>]) {
+        let volumes_dir = &self.components.node_config.volumes_dir;
+        // A task that is no longer assigned may still run, and its mounts are unknown. While there is one, no
+        // copy is removed.
         let knows_all_tasks = self.tasks.lock().values().all(|entry| entry.assignment.borrow().0.is_some());
         let live =
             assigned.iter().filter(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
         let used: BTreeSet<&str> =
             live.flat_map(|task| task.container.iter().flat_map(ContainerSpec::volume_names)).collect();
+        let examine = |name: &str| -> io::Result<()> {
+            // This call also notices the first write to a copy, and then marks it as written.
+            let is_unwritten = DirectoryCopy::new(volumes_dir, name).check_unwritten()?;
+            if is_unwritten
+                && knows_all_tasks
+                && !used.contains(name)
+                && self.volume_users.find_user(name).is_none()
+            {
+                mark_removed(volumes_dir, name, None)?;
+                self.delete_removed_volumes();
+            }
+            Ok(())
+        };
         for name in list_volume_names(volumes_dir).unwrap_or_default() {
-            let checked = DirectoryCopy::new(volumes_dir, &name).check_unwritten().and_then(|is_unwritten| {
-                let is_unused = || {
-                    knows_all_tasks
-                        && !used.contains(name.as_str())
-                        && self.volume_users.find_user(&name).is_none()
-                };
-                if is_unwritten && is_unused() {
-                    mark_removed(volumes_dir, &name, None)?;
-                    self.delete_removed_volumes();
-                }
-                Ok(())
-            });
-            if let Err(error) = checked {
+            if let Err(error) = examine(&name) {
                 tracing::warn!(volume = name, %error, "cannot examine a directory of a project");
             }
         }
+    }
+
+    /// Updates the value of `watch_conflicts`. Blocks.
+    fn publish_conflicts(&self, assigned: &[Arc<TaskAssignment>]) {
+        let volumes_dir = &self.components.node_config.volumes_dir;
         let mut conflicts = Conflicts::new();
-        for task in &assigned {
+        for task in assigned {
             let mounts = task.container.iter().flat_map(ContainerSpec::directory_mounts);
-            // A mounted file system may hang.
+            // Volumes with a driver or `driver_opts` are skipped, because their file system may hang.
             for mount in mounts.filter(|mount| {
                 !task.volume_options.contains_key(&mount.volume)
                     && !task.plugin_volumes.contains_key(&mount.volume)

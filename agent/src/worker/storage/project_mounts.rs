@@ -1,5 +1,7 @@
-//! Gives a container the files of its project: as read-only mounts, or as the first content of paths of the
-//! node.
+//! Gives a container the files of its Compose project, in one of two ways:
+//!
+//! * A read-only mount, such as `./html:/srv:ro`, gets its own tree of the files for each task.
+//! * A bind mount in `initial_files` gets a copy of the files, if its source is missing on the node.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -16,14 +18,17 @@ use crate::worker::Worker;
 use crate::worker::storage::remove_dir;
 
 impl Worker {
-    /// Creates the project's files for a task that has downloaded them, and sets the sources of their mounts
-    /// in `requests`, which begin with the mounts of `spec`. `first_id` is the node's id for user 0 of the
-    /// container.
+    /// Creates the project's files for a task that has downloaded them, and sets the sources of the read-only
+    /// mounts in `requests`.
+    ///
+    /// `requests` must begin with the mounts of `spec`, in the same order. `user` is the container's user,
+    /// which is looked up in `rootfs`. `first_id` is the node's id for user 0 of the container.
     pub(in crate::worker) async fn create_project_files(
         &self,
         task: TaskId,
         spec: &ContainerSpec,
-        (rootfs, user): (&Path, &str),
+        rootfs: &Path,
+        user: &str,
         first_id: u32,
         requests: &mut [MountRequest],
     ) -> Result<()> {
@@ -31,10 +36,11 @@ impl Worker {
             return Ok(());
         }
         // On the author's machine, a file that only its owner can read usually belongs to the container's
-        // user.
+        // user. So that user is needed to choose the owners here.
         let owner = Owner { user: find_user(rootfs, user), first_id };
         let secrets = self.components.secrets.clone();
         let directory = secrets.project_dir(task);
+        // The version of the files and the path on the node, for the read-only mounts and for the copies.
         let mut linked = Vec::new();
         let mut copied = Vec::new();
         for (number, (mount, request)) in spec.mounts.iter().zip(requests).enumerate() {
@@ -47,7 +53,7 @@ impl Worker {
             }
         }
         let create = move || -> Result<()> {
-            // The node may start the task again by itself.
+            // The directory exists already if the node starts the task again by itself.
             remove_dir(&directory)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
             for (version, path) in linked {
@@ -72,6 +78,8 @@ impl Worker {
     ) -> Result<()> {
         let directory = self.components.secrets.project_dir(task);
         for inner in mounts {
+            // Only the innermost mount around `inner` matters, and only if its source is among the project's
+            // files.
             let around = mounts
                 .iter()
                 .filter(|outer| outer.target != inner.target && inner.target.starts_with(&outer.target));
@@ -87,11 +95,13 @@ impl Worker {
     }
 }
 
-/// Returns the user and group with which a container starts. An unknown user is reported at the start.
+/// Returns the ids of the user and group with which a container starts. An unknown user gives root here; the
+/// start of the container reports that error.
 pub(super) fn find_user(rootfs: &Path, user: &str) -> (u32, u32) {
     resolve_user(rootfs, user).map_or((0, 0), |user| (user.uid, user.gid))
 }
 
+/// Returns the source of a bind mount, or `None` for a tmpfs.
 pub(super) fn find_source(mount: &runtime::Mount) -> Option<&Path> {
     if let runtime::MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
 }

@@ -33,7 +33,8 @@ impl Worker {
         &self.standbys
     }
 
-    /// Starts the work for the standbys of volumes.
+    /// Starts the background work for replicated volumes. Does nothing on a node without direct connections
+    /// to other nodes (`neighbours`).
     pub(crate) fn start_standbys(self: &Arc<Self>) {
         if let (Ok(node), Some(neighbours)) =
             (self.components.node_config.id.parse(), self.images().neighbours())
@@ -47,9 +48,11 @@ impl Worker {
         }
     }
 
-    /// Returns the tasks that may have mounted a volume. `volume_users` lacks those of an earlier agent.
+    /// Returns the tasks that may have mounted a volume: the prepared tasks that use it, and a task that is
+    /// just being prepared. `volume_users` alone is not enough, because it lacks the tasks of an earlier
+    /// agent process.
     fn list_mounting_tasks(&self, name: &str) -> Vec<TaskId> {
-        // The mounts of a task that is no longer assigned are unknown.
+        // The mounts of a task that is no longer assigned are unknown, so it may use any volume.
         let may_mount = |id: &TaskId| {
             let task = self.assignment(*id);
             task.is_none_or(|task| {
@@ -61,8 +64,10 @@ impl Worker {
     }
 
     /// Returns the lease that the container of a task needs, or `None` if it needs none. Fails with the
-    /// reason if the task cannot use its volumes now. A task that is going to start with the lease must be
-    /// registered as a user of these volumes.
+    /// reason if the task cannot use its volumes now.
+    ///
+    /// Before a task starts with the result, it must have been added to `volume_users`. Otherwise, the
+    /// volumes' data could be moved right after this check.
     pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
         let names = task.container.iter().flat_map(ContainerSpec::volume_names);
         let files = self.standbys.admit(names, &task.standby_volumes)?;

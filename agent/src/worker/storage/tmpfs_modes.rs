@@ -31,25 +31,34 @@ pub(super) fn set_default_modes(mounts: &mut [Mount], rootfs: &Path, root_id: u3
     }
 }
 
-/// Returns the mode of the directory that a mount at `target` hides. Mount points of earlier starts do not
-/// count, so that a program can write to its tmpfs after a restart if it could before.
+/// Returns the mode of the directory that a mount at `target` hides, or `None` if it hides none. Mount points
+/// of earlier starts do not count, so that a program can write to its tmpfs after a restart if it could
+/// before.
 fn choose_mode(target: &Path, mounts: &[Mount], rootfs: &Path, root_id: u32) -> Option<u32> {
     let in_image = || find_directory(rootfs, target).map(|directory| directory.mode() & 0o7777);
     let outer = mounts.iter().filter(|mount| mount.target != target && target.starts_with(&mount.target));
     match outer.max_by_key(|mount| mount.target.components().count()) {
+        // The target is inside of a volume or a bind mount.
         Some(Mount { kind: MountKind::Bind { source, .. }, target: outer_target, .. }) => {
             let directory = find_directory(source, target.strip_prefix(outer_target).ok()?)?;
             let mode = directory.mode() & 0o7777;
+            // A directory of root with this mode may have been left by the runtime, so the image decides
+            // then.
             let may_be_mount_point = mode == MOUNT_POINT_MODE && [0, root_id].contains(&directory.uid());
             if may_be_mount_point { in_image() } else { Some(mode) }
         }
+        // The target is inside of another tmpfs, which starts empty.
         Some(_) => None,
         None if STANDARD_MOUNTS.iter().any(|standard| target.starts_with(standard)) => None,
-        None => in_image().or_else(|| {
-            // If the mount point cannot be created, the runtime reports why.
-            let _ = create_open_mount_point(rootfs, target, root_id);
-            None
-        }),
+        None => {
+            let mode = in_image();
+            if mode.is_none() {
+                // The runtime would create the mount point with the mode 755, and the next start would take
+                // that for the image's mode. If this call fails, the runtime reports why.
+                let _ = create_open_mount_point(rootfs, target, root_id);
+            }
+            mode
+        }
     }
 }
 

@@ -1,4 +1,8 @@
-//! Lists the volumes on this node, also empty ones, for the controllers.
+//! Lists the volumes on this node for the controllers, and removes volumes at their request.
+//!
+//! The controllers keep a volume's tasks on the node that lists it. So the inventory includes empty volumes,
+//! but omits two kinds that any node could create again: a volume whose first task has not started, and an
+//! *unwritten* copy of a Compose project's directory, which no container has changed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,8 +44,8 @@ impl VolumeInventory {
     /// Lists the volumes again, without the volumes in `users` that no task has started with. Blocks, but
     /// never on a mounted file system.
     pub(super) fn refresh(&self, users: &VolumeUsers) {
-        // A project directory that nothing has written to has no data. Its mark is examined first, because
-        // the mark disappears together with its volume.
+        // The order of the checks matters. The mark of an unwritten copy disappears when the copy is removed,
+        // so `may_have_data`, which also checks that the volume still exists, comes second.
         let has_data = |name: &String| {
             !DirectoryCopy::new(&self.directory, name).is_unwritten() && users.may_have_data(name)
         };
@@ -78,6 +82,15 @@ impl VolumeInventory {
     }
 }
 
+/// Result of the removal of several volumes.
+#[derive(Default)]
+struct Removals {
+    /// Volumes for which nothing remains to be done.
+    finished: Vec<String>,
+    /// Those of them that no longer exist. A volume stays if another move than the given one has created it.
+    missing: Vec<String>,
+}
+
 impl Worker {
     /// Returns the volumes on this node, as of the last call of [`Worker::refresh_volumes`].
     pub fn stored_volumes(&self) -> watch::Receiver<BTreeSet<String>> {
@@ -95,12 +108,11 @@ impl Worker {
         let _ = tokio::task::spawn_blocking(refresh).await;
     }
 
-    /// Removes volumes that the cluster no longer has on this node. A move transfers a volume from another
-    /// node to this one. If the number of a move is given with a volume, the volume is removed only if that
-    /// move has created it.
+    /// Removes volumes that the cluster no longer has on this node. A volume can come with the number of a
+    /// cancelled move to this node, and is then removed only if that move has created it.
     ///
     /// Returns the volumes for which nothing remains to be done: they were removed, did not exist, or were
-    /// not created by the given move. Volumes that tasks still use are left out. The controllers request
+    /// not created by the given move. Volumes that tasks still need are left out. The controllers request
     /// their removal again, at the latest in the next session.
     pub async fn remove_volumes(&self, volumes: Vec<(String, Option<u64>)>) -> Vec<String> {
         let used = self.list_wanted_volumes();
@@ -110,28 +122,29 @@ impl Worker {
         let directory = self.components.node_config.volumes_dir.clone();
         let standbys = self.standbys().clone();
         let removing = tokio::task::spawn_blocking(move || {
-            let remove = |(name, moved_by): (String, Option<u64>)| {
+            let mut removals = Removals::default();
+            for (name, moved_by) in volumes {
                 let removed =
                     standbys.run_removal(|| named_volumes::mark_removed(&directory, &name, moved_by));
-                if let Err(error) = &removed {
+                if let Err(error) = removed {
                     tracing::warn!(volume = name, %error, "cannot remove a volume");
+                    continue;
                 }
-                let is_missing = !directory.join(&name).exists();
-                removed.is_ok().then_some((name, is_missing))
-            };
-            volumes.into_iter().filter_map(remove).collect::<Vec<(String, bool)>>()
+                if !directory.join(&name).exists() {
+                    removals.missing.push(name.clone());
+                }
+                removals.finished.push(name);
+            }
+            removals
         });
         // Fails only when the agent exits.
-        let finished = removing.await.unwrap_or_default();
-        // A volume stays on this node if another move has created it.
-        let missing: Vec<String> =
-            finished.iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name.clone()).collect();
+        let Removals { finished, missing } = removing.await.unwrap_or_default();
         for name in &missing {
             tracing::info!(volume = name, "removed a volume");
         }
         self.volumes.remove(&missing);
         self.delete_removed_volumes();
-        finished.into_iter().map(|(name, _)| name).collect()
+        finished
     }
 
     /// Returns the volumes of the tasks that are to run.
@@ -154,7 +167,8 @@ pub(crate) fn list_volumes(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mounted: BTreeSet<PathBuf> = list_mounts_below(directory)?.into_iter().collect();
     let found = list_volume_names(directory)?.into_iter().filter(|name| {
         let data = volume_data_dir(directory, name);
-        // A mounted file system may hang, and must not be accessed.
+        // A mounted file system may hang, and must not be accessed. So only the parent of `_data` is
+        // resolved, and `is_dir` is called only if the result is not a mount point.
         let mount_point =
             data.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(data.file_name()?)));
         mount_point.is_some_and(|data| mounted.contains(&data)) || data.is_dir()
@@ -172,9 +186,11 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
         inside.is_ok_and(|inside| mounted.iter().any(|mount_point| mount_point.starts_with(&inside)))
     };
     let names = list_volume_names(directory)?.into_iter();
+    // After an error, a volume counts as having snapshots.
     let has_snapshots = |name: &str| !Snapshots::of(directory, name).list().is_ok_and(|all| all.is_empty());
     let has_data = |name: &str| has_entries(&volume_data_dir(directory, name)) || has_snapshots(name);
     let is_unwritten = |name: &str| DirectoryCopy::new(directory, name).check_unwritten().unwrap_or(false);
+    // A volume with a standby is a mount, too, but of a file system that is stored in the same directory.
     let has_standby = |name: &str| crate::volumes::standby::find_unit(directory, name).is_some();
     let has_own_data = |name: &str| !is_mount(name) && !is_unwritten(name) && has_data(name);
     Ok(names.filter(|name| has_standby(name) || has_own_data(name)).collect())

@@ -53,8 +53,9 @@ struct Job {
     worker: Arc<Worker>,
     name: String,
     sender: mpsc::Sender<StreamData>,
-    /// `None` only while the job is dropped.
+    /// State of the work on the disk; `None` only while the job is dropped.
     files: Option<Arc<Mutex<JobFiles>>>,
+    /// Repository of backups, once the leader has opened it.
     restic: Option<Restic>,
     paused: Option<PausedWriters>,
     cancelled: CancellationToken,
@@ -70,6 +71,8 @@ impl Worker {
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
         ensure!(is_volume_name(&name), "{name:?} is not a valid volume name");
+        // A volume that gets or loses a standby has its data moved on the node. The claim delays that until
+        // the job has ended.
         let _claim = self.standbys.begin_job(&name).await?;
         let cancelled = CancellationToken::new();
         let progress = Arc::<Progress>::default();
@@ -108,35 +111,36 @@ impl Worker {
 }
 
 impl Job {
+    /// Takes the queued steps, and replies to each of them except `Updates`.
     async fn run(&mut self, mut steps: mpsc::Receiver<VolumeStep>) -> Result<()> {
-        let mut reply = Some(VolumeReply { reports_progress: true, ..VolumeReply::default() });
+        // The first reply tells the leader that the job is open.
+        self.send_reply(VolumeReply { reports_progress: true, ..VolumeReply::default() }).await;
         loop {
-            if let Some(reply) = reply {
-                // If the leader has disconnected, the caller ends this call.
-                let _ = self
-                    .sender
-                    .send(stream_data(Data::VolumeReply(VolumeReply { done: true, ..reply })))
-                    .await;
-            }
+            // Containers must not stay paused for a leader that hangs.
             let timeout = if self.paused.is_some() { PAUSE_TIMEOUT } else { Duration::MAX };
-            let next = tokio::time::timeout(timeout, steps.recv()).await;
-            let next =
-                next.map_err(|_| anyhow!("the leader did not continue while the programs were paused"))?;
-            let Some(VolumeStep { step }) = next else { return Ok(()) };
+            let received = tokio::time::timeout(timeout, steps.recv())
+                .await
+                .map_err(|_| anyhow!("the leader did not continue while the programs were paused"))?;
+            let Some(VolumeStep { step }) = received else { return Ok(()) };
             let step =
                 step.context("this version of the agent does not support the request: upgrade the node")?;
             if let Step::Updates(_) = step {
                 Box::pin(self.take_step(step)).await?;
-                reply = None;
                 continue;
             }
             let progress = self.progress.clone();
             let sender = self.sender.clone();
-            reply = tokio::select! {
-                result = Box::pin(self.take_step(step)) => Some(result?),
+            let reply = tokio::select! {
+                result = Box::pin(self.take_step(step)) => result?,
                 () = report_progress(&progress, &sender) => return Ok(()),
             };
+            self.send_reply(reply).await;
         }
+    }
+
+    async fn send_reply(&self, reply: VolumeReply) {
+        // If the leader has disconnected, `run_volume_job` notices the end of the stream.
+        let _ = self.sender.send(stream_data(Data::VolumeReply(VolumeReply { done: true, ..reply }))).await;
     }
 
     async fn take_step(&mut self, step: Step) -> Result<VolumeReply> {
@@ -162,6 +166,7 @@ impl Job {
                 self.use_files(JobFiles::accept_upload).await?;
                 self.worker.refresh_volumes().await;
             }
+            // Checks whether a directory of the client is the very same directory on this node.
             Step::CheckDirectory(wanted) => {
                 let is_same = move |_: &mut JobFiles| {
                     Ok(DirectoryIdentity::read(&wanted.path).as_ref() == Some(&wanted))
@@ -171,6 +176,7 @@ impl Job {
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;
                 let digest = reply.digest.clone();
+                // Only the last round has a digest.
                 if !digest.is_empty() {
                     self.use_files(move |files| files.finish_copy(&digest)).await?;
                 }
@@ -210,21 +216,28 @@ impl Job {
         Ok(reply)
     }
 
-    /// Runs a round of a copy. Around the last one, checks that the programs are in the state that the leader
-    /// expects.
+    /// Runs a round of a copy. `copy` does the work, and its second argument tells whether the round is the
+    /// last one.
+    ///
+    /// For the last round, the leader names the state of the volume's containers:
+    ///
+    /// * `Stop`: the round first waits until they have ended.
+    /// * `Pause`: they were paused by an earlier step. They are resumed after the round, which fails if one
+    ///   may have written.
+    /// * `Run`: they keep running.
     async fn run_round(
         &mut self,
         round: &CopyRound,
         copy: impl FnOnce(&mut JobFiles, bool) -> io::Result<VolumeReply> + Send + 'static,
     ) -> Result<VolumeReply> {
-        let last = parse_copy_mode(&round.last)?;
-        if last == Some(CopyMode::Stop) {
+        let last_round_mode = parse_copy_mode(&round.last)?;
+        if last_round_mode == Some(CopyMode::Stop) {
             self.worker.wait_until_unused(&self.name).await?;
         }
-        let reply = self.use_files(move |files| copy(files, last.is_some())).await?;
-        match last {
+        let reply = self.use_files(move |files| copy(files, last_round_mode.is_some())).await?;
+        match last_round_mode {
             Some(CopyMode::Pause) => self.resume().await?,
-            // The leader checks that the cluster has started no task meanwhile.
+            // For `Stop`, the leader checks that the cluster has started no task meanwhile.
             Some(CopyMode::Stop | CopyMode::Run) | None => {}
         }
         Ok(reply)
@@ -238,6 +251,8 @@ impl Job {
         Ok(())
     }
 
+    /// Makes a backup of the job's copy, or of the volume itself if there is no copy. `Extras` are the
+    /// properties of files that restic would lose.
     async fn upload(&self, request: &UploadBackup) -> Result<VolumeReply> {
         let restic = self.find_repository()?;
         let directory = self.use_files(JobFiles::prepare_upload).await?;
@@ -260,6 +275,7 @@ impl Job {
         })
     }
 
+    /// Restores a backup into a new copy. The step `Replace` then makes it the volume's data.
     async fn download(&self, id: &str) -> Result<()> {
         let restic = self.find_repository()?;
         let plan = restic.plan_download(id).await?;
@@ -272,6 +288,7 @@ impl Job {
         self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await
     }
 
+    /// Runs a user's command in a task's container, before or after a copy.
     async fn run_command(&self, request: RunCommand) -> Result<()> {
         let found = self.worker.find_task(&request.task);
         let (task, name) = found.with_context(|| format!("task {} is not on this node", request.task))?;
@@ -290,7 +307,7 @@ impl Job {
         self.restic.as_ref().context("no repository was opened")
     }
 
-    /// Runs work that blocks.
+    /// Runs blocking work on another thread, whose I/O counts as the progress of the step.
     async fn use_files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut JobFiles) -> io::Result<T> + Send + 'static,
@@ -299,7 +316,7 @@ impl Job {
         let (sender, result) = tokio::sync::oneshot::channel();
 
         let progress = self.progress.clone();
-        // With a box, the compiler needs the code of a blocking task only once for all steps.
+        // The box erases the closure's type, so that `spawn_blocking` is compiled only once for all steps.
         let work: Box<dyn FnOnce() + Send> = Box::new(move || {
             let watched = progress.watch_thread();
             let result = work(&mut files.lock());
@@ -327,7 +344,7 @@ async fn report_progress(progress: &Progress, sender: &mpsc::Sender<StreamData>)
 impl Drop for Job {
     fn drop(&mut self) {
         self.cancelled.cancel();
-        // Deleting an unfinished copy blocks.
+        // Dropping the files deletes an unfinished copy, which blocks.
         let files = self.files.take();
         drop(tokio::task::spawn_blocking(move || drop(files)));
     }

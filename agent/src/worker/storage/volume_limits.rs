@@ -19,8 +19,12 @@ pub(in crate::worker) fn apply_all(
     node: &str,
 ) -> Result<(), MountError> {
     for (name, bytes) in limits {
-        let limit_directory = || quota::apply_limit(&volume_data_dir(volumes, name), *bytes);
-        standbys.apply_limit(name).unwrap_or_else(limit_directory).map_err(|error| {
+        let applied = match standbys.apply_limit(name) {
+            // A volume that is replicated to a standby node has its limit in a file system of its own.
+            Some(applied) => applied,
+            None => quota::apply_limit(&volume_data_dir(volumes, name), *bytes),
+        };
+        applied.map_err(|error| {
             let is_permanent = !matches!(error, QuotaError::Io(_));
             let source = match error {
                 QuotaError::CreatedWithoutLimit => anyhow!(

@@ -18,7 +18,7 @@ use crate::worker::Worker;
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A measurement that takes longer than `TIMEOUT` is followed by a pause of this many times its duration, to
 /// leave the disk to the containers.
-const BREAK_FACTOR: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// Last known sizes of the volumes.
 #[derive(Default)]
@@ -28,17 +28,26 @@ pub(in crate::worker) struct VolumeSizes {
     next_start: Mutex<Option<Instant>>,
 }
 
+/// Result of an attempt to measure the volumes.
+enum Measurement {
+    /// The known sizes are as new as they can be now. They may be unchanged, after an error or during a
+    /// pause.
+    Finished,
+    /// Another thread is measuring, and is going to publish new sizes.
+    RunningElsewhere,
+}
+
 impl VolumeSizes {
-    /// Measures the volumes, unless the pause after a slow measurement still lasts. Returns false, without
-    /// measuring, if another thread is measuring right now. Blocks.
-    fn measure(&self, volumes: &Path, names: Vec<String>) -> bool {
-        let Some(mut next_start) = self.next_start.try_lock() else { return false };
+    /// Measures the volumes, unless the pause after a slow measurement still lasts. Blocks.
+    fn measure(&self, volumes: &Path, names: Vec<String>) -> Measurement {
+        let Some(mut next_start) = self.next_start.try_lock() else { return Measurement::RunningElsewhere };
         let start = Instant::now();
         if next_start.is_some_and(|next_start| start < next_start) {
-            return true;
+            return Measurement::Finished;
         }
-        // Mounted volumes are not in this list. Their servers may not respond.
-        let Ok(with_data) = list_volumes_with_data(volumes) else { return true };
+        // Volumes on mounted file systems are not in this list, and get the size 0. Their servers may not
+        // respond.
+        let Ok(with_data) = list_volumes_with_data(volumes) else { return Measurement::Finished };
         let measure = |name: String| {
             if !with_data.contains(&name) {
                 return Some((name, 0));
@@ -47,8 +56,8 @@ impl VolumeSizes {
             Some((name, measure_tree(directory).ok()?.bytes))
         };
         self.known.send_replace(names.into_iter().filter_map(measure).collect());
-        *next_start = (start.elapsed() > TIMEOUT).then(|| Instant::now() + start.elapsed() * BREAK_FACTOR);
-        true
+        *next_start = (start.elapsed() > TIMEOUT).then(|| Instant::now() + start.elapsed() * PAUSE_FACTOR);
+        Measurement::Finished
     }
 }
 
@@ -62,7 +71,7 @@ impl Worker {
             let names = self.stored_volumes().borrow().iter().cloned().collect();
             let measured =
                 tokio::task::spawn_blocking(move || worker.volume_sizes.measure(worker.volumes_dir(), names));
-            if let Ok(false) = measured.await {
+            if let Ok(Measurement::RunningElsewhere) = measured.await {
                 // This cannot fail, because the worker has the sender.
                 let _ = known.changed().await;
             }

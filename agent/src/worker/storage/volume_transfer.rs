@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep};
-use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::StreamData;
 use wharf_proto::v1::stream_data::Data;
 
 use super::named_volumes::IncomingVolume;
-use crate::worker::{TaskEntry, Worker};
+use crate::worker::Worker;
 
 /// Time for containers to end that the cluster has stopped already.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,8 +20,9 @@ impl Worker {
     pub(super) fn keep_moved_volume(&self, incoming: IncomingVolume, number: u64) -> std::io::Result<()> {
         let failed = |error| std::io::Error::other(format!("cannot store the copy: {error}"));
         incoming.set_move_number(number).and_then(|()| incoming.sync()).map_err(failed)?;
-        // The controllers may have cancelled the move meanwhile, after this node reported that it has no data
-        // from this move.
+        // The controllers may have cancelled the move meanwhile, and `remove_volumes` has then told them that
+        // this node has no data from it. So the copy must not become the volume. The lock is held until the
+        // rename is done.
         let cancelled = self.cancelled_moves.lock();
         if cancelled.contains(&number) {
             return Err(std::io::Error::other("the move was cancelled"));
@@ -46,21 +46,29 @@ impl Worker {
     /// are unknown, so such a task may use any volume.
     fn find_task_using(&self, name: &str) -> Option<String> {
         let tasks = self.tasks.lock();
-        let mut users = tasks.iter().filter(|(_, entry)| match &entry.assignment.borrow().0 {
-            Some(task) => {
-                task.container.as_ref().is_ok_and(|spec| spec.volume_names().any(|used| used == name))
+        for (id, entry) in tasks.iter() {
+            let may_use_volume = match &entry.assignment.borrow().0 {
+                Some(task) => {
+                    task.container.as_ref().is_ok_and(|spec| spec.volume_names().any(|used| used == name))
+                }
+                None => true,
+            };
+            if !may_use_volume {
+                continue;
             }
-            None => true,
-        });
-        let is_final = |status: crate::tasks::task::Status| status.state.is_final();
-        // A writer is a process of the task that may still write to volumes.
-        let is_alive = |(id, entry): &(&TaskId, &TaskEntry)| {
-            entry.writer.is_some() || !self.components.reports.get(**id).is_some_and(is_final)
-        };
-        users.find(is_alive).map(|(id, _)| id.to_string())
+            // `writer` is set while a process of the task may still write to volumes, even after its final
+            // state.
+            let is_alive =
+                entry.writer.is_some() || self.status(*id).is_none_or(|status| !status.state.is_final());
+            if is_alive {
+                return Some(id.to_string());
+            }
+        }
+        None
     }
 }
 
+/// Polls `find_task` until it finds no task. Fails after `UNUSED_TIMEOUT`.
 async fn wait_for_no_task(volume: &str, find_task: impl Fn() -> Option<String>) -> Result<()> {
     let deadline = Instant::now() + UNUSED_TIMEOUT;
     loop {

@@ -37,11 +37,14 @@ pub(super) async fn commit(core: &Core, command: Command) -> Result<(), Status> 
     }
 }
 
+/// Makes one attempt. `Unavailable` means that another attempt may succeed.
 async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
     let current = *core.leadership.borrow();
     if current.leading {
         return Ok(core.proposer.propose(None, command).await.map(drop)?);
     }
+    // A controller that was just elected names itself as the leader before it is `leading`, and must not call
+    // itself.
     let leader = current
         .leader
         .filter(|leader| *leader != core.id.0)
@@ -50,6 +53,7 @@ async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
     let command = encode_command(&Envelope { at: clock::now(), request: None, command, audit: None }).into();
     match AuditApiClient::new(channel).commit_record(CommitRecordRequest { command }).await {
         Ok(_) => Ok(()),
+        // The disks are full. `record_allowed` recognizes that by this code, so it is passed on.
         Err(status) if status.code() == Code::ResourceExhausted => Err(status),
         Err(status) => {
             Err(Status::unavailable(format!("the leader has not confirmed it: {}", status.message())))
@@ -73,6 +77,7 @@ pub(crate) async fn commit_before_stop(core: &Core) {
     }
 }
 
+/// Commits everything in the queue. What fails is put back for the next call.
 async fn empty_queue(core: &Core) {
     for command in core.extension::<AuditQueue>().take_commands() {
         if let Err(status) = commit(core, command.clone()).await {

@@ -29,11 +29,12 @@ pub(crate) fn describe_interaction(
         What::Kill(kill) => ("task.kill", format!("signal {}", kill.signal)),
         What::Pause(pause) => (if pause.paused { "task.pause" } else { "task.unpause" }, String::new()),
         What::Update(_) => ("task.update", String::new()),
+        // Without an action, the request only lists the checkpoints.
         What::Checkpoint(checkpoint) if checkpoint.action.is_none() => return None,
         What::Checkpoint(_) => ("task.checkpoint", String::new()),
         What::Build(build) => return Some(describe("image.build", &build.name)),
         What::Image(image) => return describe_image_action(image.what.as_ref()?),
-        // The command of a run has its own entry.
+        // `Run` is recorded with the command that creates its task. The others show no data of the container.
         What::Run(_)
         | What::Top(_)
         | What::Stats(_)
@@ -44,10 +45,10 @@ pub(crate) fn describe_interaction(
         | What::Wait(_)
         | What::DescribeNode(_) => return None,
     };
-    let entry = task.map_or_else(
-        || describe(action, &interaction.target),
-        |task| AuditEntry::for_task(state, action, task),
-    );
+    let entry = match task {
+        Some(task) => AuditEntry::for_task(state, action, task),
+        None => describe(action, &interaction.target),
+    };
     Some(entry.with_detail(detail))
 }
 
@@ -96,13 +97,15 @@ pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> 
     };
     let detail =
         if request.source.is_empty() { copy.to_owned() } else { format!("{copy} of {}", request.source) };
+    // One entry names all volumes. `merge` sets its action.
     let volumes = request.names.iter().map(|name| AuditEntry::for_volume(state, "", name));
     Some(AuditEntry::merge(action, volumes).with_detail(detail))
 }
 
-/// Returns the name of a command's program. Its arguments can be secret. A client can also put a whole
-/// command line, or `NAME=value`, into the place of the program, so the name ends at the first character that
-/// paths seldom have.
+/// Returns the name of a command's program, without its arguments, which can be secret.
+///
+/// A client can also put a whole command line, or `NAME=value`, in the place of the program. So the name ends
+/// at the first character that paths seldom have: `mysql -psecret` gives `mysql`.
 fn name_program(command: &[String], is_privileged: bool) -> String {
     let program = command.first().map_or("", String::as_str);
     let end =

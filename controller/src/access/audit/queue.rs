@@ -15,7 +15,8 @@ use wharf_cluster::{
     model::{AuditEntry, AuditResult, HolderRole},
 };
 
-/// Largest number of different failures of one caller in the queue. All callers without a name count as one.
+/// Number of different entries of one caller above which its further failures are only counted. All callers
+/// without a name count as one.
 const MAX_ENTRIES_OF_CALLER: usize = 16;
 /// Number of entries above which further entries are only counted.
 const MAX_ENTRIES: usize = 2048;
@@ -54,6 +55,7 @@ impl Waiting {
 
     /// Adds an entry, or counts it as a repetition of an equal entry or of the summary entry.
     fn add(&mut self, mut entry: AuditEntry) {
+        // `repeated` counts the occurrences after the first. It is above 0 for an entry that was put back.
         let count = std::mem::take(&mut entry.repeated).saturating_add(1);
 
         let is_full = self.entries.len() >= MAX_ENTRIES;
@@ -61,6 +63,8 @@ impl Waiting {
         let exceeds_caller_limit = !entry.result.is_success()
             && self.positions.get(&entry.user).is_some_and(|own| own.len() >= MAX_ENTRIES_OF_CALLER);
         if (is_full || exceeds_caller_limit) && self.find_equal(&entry).is_none() {
+            // The entry is replaced by a summary. In a full queue, all callers share it, so that the queue
+            // stops growing.
             let user = if is_full { String::new() } else { entry.user };
             let result = if entry.result.is_success() { AuditResult::Done } else { AuditResult::Refused };
             entry = AuditEntry { user, action: "other".to_owned(), result, ..AuditEntry::default() };
@@ -87,11 +91,13 @@ impl AuditQueue {
     pub(crate) fn add_certificate(&self, role: HolderRole, id: &str, address: Option<String>) {
         let mut waiting = self.waiting.lock();
         let latest_address = waiting.certificates.entry((role, id.to_owned())).or_default();
-        *latest_address = address.or(latest_address.take());
+        if address.is_some() {
+            *latest_address = address;
+        }
         self.added.notify_one();
     }
 
-    /// Empties the queue.
+    /// Empties the queue, and returns its content as commands.
     pub(super) fn take_commands(&self) -> Vec<Command> {
         let Waiting { entries, certificates, .. } = std::mem::take(&mut *self.waiting.lock());
         let uses = certificates.into_iter().map(|((role, id), address)| Command::RecordCertificate {
@@ -109,7 +115,11 @@ impl AuditQueue {
     /// Takes back a command that could not be committed.
     pub(super) fn put_back(&self, command: Command) {
         match command {
-            Command::RecordAudit { entries } => entries.into_iter().for_each(|entry| self.add(entry)),
+            Command::RecordAudit { entries } => {
+                for entry in entries {
+                    self.add(entry);
+                }
+            }
             Command::RecordCertificate { role, id, address, .. } => self.add_certificate(role, &id, address),
             _ => {}
         }

@@ -1,4 +1,8 @@
-//! Person, program or container that makes a call, with its rights according to the replicated state.
+//! Finds the *actor* of a call: the person, program or container that makes it, with its rights according to
+//! the replicated state.
+//!
+//! A container can be a client if it has mounted Docker's socket. In a *delegated* call, the leader acts in
+//! the name of a user. A *preview* is a stack that is deployed from a branch of a Git repository.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -44,6 +48,8 @@ impl Actor {
 /// When the caller is not a client, or has lost its access.
 pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
     let mut actor = find_unconfined_actor(state, caller, now)?;
+    // Whoever can push a branch controls its preview, so calls on behalf of a preview get no rights in other
+    // stacks.
     let delegated = caller.delegation().and_then(|delegation| delegation.preview.as_ref());
     let preview_stack = delegated.map(|preview| preview.stack.as_str());
     if let Some(stack) = preview_stack.or_else(|| find_legacy_preview_stack(state, caller)) {
@@ -52,8 +58,8 @@ pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Acto
     Ok(actor)
 }
 
-/// Returns the stack of a calling container, if that stack is a preview (the deployment of a Git branch).
-/// Below feature level 7, a container of a preview could mount Docker's socket.
+/// Returns the stack of a calling container, if that stack is a preview. Such a container can only stem from
+/// a feature level below 7, at which previews could still mount Docker's socket.
 fn find_legacy_preview_stack<'a>(state: &'a State, caller: &Caller) -> Option<&'a str> {
     let service = state.service(state.task(caller.container()?)?.service)?;
     let stack = find_service_owner(&service.name, &service.spec);
@@ -82,7 +88,8 @@ fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Resu
             let (name, account) = state.account(&identity.id).ok_or_else(|| {
                 Status::unauthenticated("your account was removed or reset; ask an admin for new access")
             })?;
-            // People log in only when they need to. Delegated work continues between their logins.
+            // An expired login does not stop delegated work, because people only log in again when they need
+            // to.
             let outlasts_login = account.kind == AccountKind::Login && caller.delegation().is_some();
             if account.expires.is_some_and(|end| end <= now) && !outlasts_login {
                 let advice = if account.kind == AccountKind::Login {
@@ -108,6 +115,8 @@ fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Resu
     }
 }
 
+/// Returns the actor for the container of the task `id`. It acts as the account that has created it, with the
+/// rights of its mount of Docker's socket.
 fn find_container(state: &State, id: TaskId, address: IpAddr) -> Result<Actor, Status> {
     let find = || {
         let task = state.task(id).filter(|task| !task.is_final())?;

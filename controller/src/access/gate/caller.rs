@@ -1,5 +1,10 @@
-//! Caller of a request: the peer of the connection, or the client for which another controller forwards the
-//! request. The gate, which every request passes first, identifies it.
+//! Caller of a request, which the gate (the middleware in front of all gRPC services) identifies first.
+//!
+//! Normally, the caller is the peer of the connection. In three cases, a request is made for somebody else:
+//!
+//! * Another controller forwards a client's request to the leader.
+//! * This controller's own Docker API or console calls for its client (`OwnEndpoint`).
+//! * The leader acts in the name of a user, for work that the user has set up earlier (a *delegated* call).
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -40,12 +45,12 @@ pub struct Caller {
     forwarded: Option<Forwarded>,
 }
 
-/// Original caller of a forwarded request.
+/// Original caller of a request that is made for somebody else.
 #[derive(Clone, Debug)]
 struct Forwarded {
     /// Identity in the caller's certificate; `None` if it has no certificate.
     identity: Option<Identity>,
-    /// `None` if an older controller has forwarded the request.
+    /// `None` for a delegated call, and if an older controller has forwarded the request.
     address: Option<SocketAddr>,
     container: Option<TaskId>,
     browser_session: Option<String>,
@@ -53,14 +58,25 @@ struct Forwarded {
     delegation: Option<Arc<Delegation>>,
 }
 
+/// Parses an optional header about the original caller.
 fn parse_header<T: FromStr>(value: Option<HeaderValue>) -> Result<Option<T>, Status> {
-    let parse = |value: HeaderValue| value.to_str().ok()?.parse().ok();
-    value
-        .map(|value| {
-            parse(value)
-                .ok_or_else(|| Status::invalid_argument("a header about the original caller is malformed"))
-        })
-        .transpose()
+    let Some(value) = value else { return Ok(None) };
+    match value.to_str().ok().and_then(|text| text.parse().ok()) {
+        Some(parsed) => Ok(Some(parsed)),
+        None => Err(Status::invalid_argument("a header about the original caller is malformed")),
+    }
+}
+
+/// Parses the header `FORWARDED_FOR`. Returns `None` for a caller without a certificate.
+fn parse_forwarded_identity(header: &HeaderValue, cluster: &str) -> Result<Option<Identity>, Status> {
+    let malformed = || Status::invalid_argument("wharf-forwarded-for: must be a role and an id");
+    let text = header.to_str().map_err(|_| malformed())?;
+    if text == NO_CERTIFICATE {
+        return Ok(None);
+    }
+    let (role, id) = text.split_once(' ').ok_or_else(malformed)?;
+    let role = role.parse().map_err(|_| malformed())?;
+    Ok(Some(Identity::new(cluster, role, id).map_err(|_| malformed())?))
 }
 
 impl Caller {
@@ -92,20 +108,11 @@ impl Caller {
                     "{controller} is no longer a member of this cluster"
                 )));
             }
+            // The header is missing, or its sender is not trusted. The peer itself is the caller.
             _ => return Ok(Caller { peer, forwarded: None }),
         };
-        let malformed = || Status::invalid_argument("wharf-forwarded-for: must be a role and an id");
-        let header = header.to_str().map_err(|_| malformed())?;
-        let identity = match header.split_once(' ') {
-            _ if header == NO_CERTIFICATE => None,
-            Some((role, id)) => {
-                let role = role.parse().map_err(|_| malformed())?;
-                Some(Identity::new(cluster, role, id).map_err(|_| malformed())?)
-            }
-            None => return Err(malformed()),
-        };
         let forwarded = Forwarded {
-            identity,
+            identity: parse_forwarded_identity(&header, cluster)?,
             address: parse_header(address)?,
             container: parse_header(container)?,
             browser_session: parse_header(session)?,
@@ -197,7 +204,7 @@ impl Caller {
     /// Returns whether another controller forwarded this request.
     #[must_use]
     pub fn is_forwarded(&self) -> bool {
-        // The endpoint of Docker's API in this process is not a peer.
+        // Delegated calls and those of an `OwnEndpoint` also name an original caller, but have no peer.
         self.forwarded.is_some() && self.peer.is_some()
     }
 
@@ -241,7 +248,9 @@ impl Caller {
         };
         headers.insert(FORWARDED_FOR, caller.unwrap_or(HeaderValue::from_static(NO_CERTIFICATE)));
         let mut add_header = |name: HeaderName, text: String| {
-            headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
+            if let Ok(value) = HeaderValue::try_from(text) {
+                headers.append(name, value);
+            }
         };
         add_header(FORWARDED_ADDRESS, self.remote_address().to_string());
         if let Some(task) = self.container() {

@@ -1,10 +1,9 @@
-//! Forwarding of calls to the leader, so that clients can send every call to any controller.
+//! Forwards calls to the leader, so that clients can send every call to any controller.
 //!
-//! The request's body is read completely before it is forwarded, because a call to the leader consists of one
-//! message of limited size. So the call can be repeated if the leader fails before it has answered, or if an
-//! election is in progress. This is safe, because a write has a request id and is executed only once. The
-//! response is forwarded as it arrives. A bidirectional stream is forwarded as it arrives in both directions,
-//! and therefore cannot be repeated.
+//! * An ordinary call has one request message of limited size, which is read completely first. So the call
+//!   can be repeated if the leader fails before it has answered, or during an election. That is safe, because
+//!   a write has a request id, and is executed only once. The response is forwarded as it arrives.
+//! * A bidirectional stream is forwarded as it arrives in both directions, and so cannot be repeated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +24,7 @@ use wharf_cluster::ids::ControllerId;
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// Largest request of a caller without a certificate, in bytes.
 const MAX_ANONYMOUS_REQUEST_BYTES: usize = 256 << 10;
-/// Longest time in which such a caller sends its request.
+/// Time within which a caller without a certificate has to send its request.
 const ANONYMOUS_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a call is repeated, unless the leader changes earlier.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -50,9 +49,11 @@ impl Forwarder {
         }
     }
 
-    /// Has the leader handle a call. `services` handle it if this controller is the leader. `check_caller`
-    /// runs before each attempt, because a caller can hold back its request until long after it has lost its
-    /// rights.
+    /// Has the leader handle a call, and repeats it while the answer is `unavailable`. `services` handle it
+    /// if this controller is the leader.
+    ///
+    /// `check_caller` runs before each attempt, because a caller can delay the body of its request until long
+    /// after it has lost its rights.
     pub(super) async fn forward(
         &self,
         services: impl LocalServices,
@@ -90,7 +91,7 @@ impl Forwarder {
             }
             // Waits for a change of the leader or the delay, whichever comes first.
             if let Ok(Err(_)) = tokio::time::timeout(RETRY_DELAY, leadership.changed()).await {
-                // The replica has stopped, so this controller will never know a leader again.
+                // This controller's Raft has stopped, so this controller will never know a leader again.
                 return response;
             }
         }
@@ -105,7 +106,8 @@ impl Forwarder {
     ) -> http::Response<Body> {
         let (parts, body) = request.into_parts();
         let mut leadership = self.leadership.clone();
-        // This controller can also be the elected leader without being ready to lead.
+        // A controller that was just elected names itself as the leader before it is `leading`. It cannot
+        // handle the call yet.
         let usable_leader = leadership
             .wait_for(|current| current.leading || current.leader.is_some_and(|leader| leader != self.id.0));
         let current = match tokio::time::timeout_at(self.leader_timeout.deadline(), usable_leader).await {
@@ -146,7 +148,7 @@ impl Forwarder {
             Some(id) if id == self.id.0 => {
                 return create_unavailable_response("this controller has just become the leader");
             }
-            // Another controller took this one for the leader. That controller has to repeat the call.
+            // The sender took this controller for the leader. It has to repeat the call at the real one.
             Some(_) if call.must_stay() => {
                 return create_unavailable_response("this controller is no longer the leader");
             }
@@ -188,7 +190,7 @@ impl Call<'_> {
         caller.is_some_and(|caller| caller.is_forwarded() || caller.delegation().is_some())
     }
 
-    /// Returns what both kinds of requests have in common.
+    /// Returns a request with the method and headers of the call, but without its URI and extensions.
     fn create_request(&self, body: Body) -> http::Request<Body> {
         let mut request = http::Request::new(body);
         *request.method_mut() = self.parts.method.clone();

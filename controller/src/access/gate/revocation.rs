@@ -70,6 +70,7 @@ impl RightsCheck {
         let polled = poll(cx);
         if polled.is_pending() {
             let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(self.next_check)));
+            // A timer that has already expired wakes nobody, so the next poll is requested here.
             if timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
             }
@@ -100,8 +101,8 @@ pub(super) struct CheckedBody {
     body: Option<Body>,
     direction: Direction,
     check: RightsCheck,
-    /// True if the stream ends when no leader is known. Without a leader, this controller would not learn
-    /// that the user's account was removed.
+    /// True if the stream ends when no leader is known. This applies to users, because without a leader, this
+    /// controller would not learn that their account was removed.
     needs_leader: bool,
 }
 
@@ -120,25 +121,26 @@ impl HttpBody for CheckedBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        if this.needs_leader
-            && this.check.next_check <= Instant::now()
-            && this.check.core.leadership.borrow().leader.is_none()
-        {
+        let is_check_due = || this.check.next_check <= Instant::now();
+        if this.needs_leader && is_check_due() && this.check.core.leadership.borrow().leader.is_none() {
             this.check.failure =
                 Some(Status::unavailable("this controller has lost the leader; try another one"));
         }
-        this.check.poll(cx, |cx| Pin::new(body).poll_frame(cx)).map(|polled| {
-            // The check of the other direction may have reset the stream first, which does not tell the
-            // client why.
-            let polled = match polled {
-                Ok(Some(Err(error))) => this.check.check().map(|()| Some(Err(error))),
-                polled => polled,
-            };
-            polled.unwrap_or_else(|status| {
-                this.body = None;
-                Some(create_last_frame(this.direction, status))
-            })
-        })
+        let Poll::Ready(checked) = this.check.poll(cx, |cx| Pin::new(body).poll_frame(cx)) else {
+            return Poll::Pending;
+        };
+        let status = match checked {
+            Err(status) => status,
+            // The stream itself has failed. The check of the other direction may have reset it, which does
+            // not tell the client why. So lost rights are reported in place of that error.
+            Ok(Some(Err(error))) => match this.check.check() {
+                Err(status) => status,
+                Ok(()) => return Poll::Ready(Some(Err(error))),
+            },
+            Ok(frame) => return Poll::Ready(frame),
+        };
+        this.body = None;
+        Poll::Ready(Some(create_last_frame(this.direction, status)))
     }
 
     fn is_end_stream(&self) -> bool {

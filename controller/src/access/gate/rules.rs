@@ -26,7 +26,8 @@ pub enum Callers {
     Admins,
 }
 
-/// Methods of the leader whose handlers decide by the stack that a request concerns.
+/// Methods of `ControlApi` that all clients may call at the leader. Their handlers check the client's role in
+/// the stack that the request concerns.
 const STACK_METHODS: &[&str] = &[
     "ApplyService",
     "ApplyStack",
@@ -129,7 +130,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             handler: Handler::ThisController,
         },
         // `GetRegistries` returns logins for other registries, which are encrypted in the state. The leader
-        // creates the key and sends it to the other controllers, which may not have received it yet.
+        // handles the calls, because it creates the key, and the other controllers may not have received it
+        // yet.
         ("wharf.v1.RegistryApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
         }
@@ -148,7 +150,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ProjectApi", "UploadDirectory") => {
             AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
         }
-        // The plan must include the moves that the leader has just completed.
+        // The leader handles this read, because the plan must include the moves that it has just completed.
         ("wharf.v1.ControlApi", "PlanDrain") => {
             AccessRule { callers: Callers::Admins, handler: Handler::Leader }
         }

@@ -70,19 +70,23 @@ impl Scope {
 /// Spans of one request.
 pub(super) struct Deployment {
     services: BTreeMap<ServiceId, ServiceChange>,
+    /// Spans that have ended, and were not exported yet.
     ended: Vec<Span>,
 }
 
+/// Spans of one changed service.
 struct ServiceChange {
     span: Span,
+    /// Spec that the request has set. A different spec means that another change has followed.
     spec: Arc<ServiceSpec>,
     template_version: u64,
-    /// Tasks with higher ids are new.
+    /// Newest task of the service before the request, if it had any. Tasks with higher ids are new.
     last_old_task: Option<TaskId>,
-    /// `None` for a task whose span has ended.
+    /// The new tasks. A task whose span has ended stays as `None`, so that it does not get another one.
     tasks: BTreeMap<TaskId, Option<TaskStart>>,
 }
 
+/// Open spans of a task that is starting.
 struct TaskStart {
     span: Span,
     /// Span of its current state, with the name of that state.
@@ -136,9 +140,10 @@ impl Deployment {
     }
 }
 
+/// State of the change of a service.
 enum Progress {
     Continues,
-    /// With the reason of a failure.
+    /// Contains the reason if the change has failed or was cut short.
     Ended(Option<String>),
 }
 
@@ -150,13 +155,16 @@ impl ServiceChange {
             return Progress::Ended(self.is_starting().then(|| "the service was removed".to_owned()));
         };
         if service.spec == self.spec {
-            return match self.update(state, service, now, ended) {
+            self.update_tasks(state, service, now, ended);
+            return match self.find_progress(state, service, now) {
                 Progress::Continues if now >= self.span.start + MAX_DURATION => {
                     Progress::Ended(Some("the trace has reached its longest duration".to_owned()))
                 }
                 progress => progress,
             };
         }
+        // The service has another spec now. Unless it was rolled back, that is only an error if tasks were
+        // still starting.
         Progress::Ended(match &service.rollout {
             Some(rollout) if rollout.is_automatic_rollback() && rollout.from == self.template_version => {
                 Some(format!("rolled back: {}", rollout.message))
@@ -174,49 +182,67 @@ impl ServiceChange {
                 Span { end: now, error: error.clone(), ..task.span },
             ]);
         }
-        ended.push(Span { error: error.or(self.span.error.take()), ..self.span.clone() });
+        // Without an error of its own, the service shows that of its last failed task.
+        let task_error = self.span.error.take();
+        ended.push(Span { error: error.or(task_error), ..self.span.clone() });
     }
 
+    /// Returns whether any task still has an open span.
     fn is_starting(&self) -> bool {
         self.tasks.values().any(Option::is_some)
     }
 
-    fn update(
-        &mut self,
-        state: &State,
-        service: &Service,
-        now: SystemTime,
-        ended: &mut Vec<Span>,
-    ) -> Progress {
-        let last_old_task = self.last_old_task;
-        for task in state
-            .tasks_of(service.id)
-            .filter(|task| Some(task.id) > last_old_task && task.restarts <= MAX_RESTARTS)
-        {
+    /// Updates the spans of the service's new tasks.
+    fn update_tasks(&mut self, state: &State, service: &Service, now: SystemTime, ended: &mut Vec<Span>) {
+        for task in state.tasks_of(service.id) {
+            let is_new = self.last_old_task.is_none_or(|last_old| task.id > last_old);
+            if !is_new || task.restarts > MAX_RESTARTS {
+                continue;
+            }
             if self.tasks.len() < MAX_TASKS || self.tasks.contains_key(&task.id) {
                 self.update_task(state, task, now, ended);
             } else if task.status.state < TaskState::Running {
+                // The task gets no span, but counts as activity, so the service's span stays open.
                 self.span.end = now;
             }
         }
-        // A task without a node is deleted at once if it is no longer needed.
+        // A task without a node is deleted at once if it is no longer needed. It never reaches a final state,
+        // so its spans are ended here.
         for (_, start) in self.tasks.iter_mut().filter(|(id, _)| state.task(**id).is_none()) {
             if let Some(task) = start.take() {
                 ended.extend([Span { end: now, ..task.step }, Span { end: now, ..task.span }]);
             }
         }
-        // A busy leader may take a while to create the first tasks.
-        let lacks_tasks = self.tasks.is_empty()
-            && matches!(service.spec.mode, Mode::Replicated { replicas } if state.tasks_of(service.id).count() < replicas as usize);
-        match service.rollout.as_ref().map(|rollout| (rollout.state, &rollout.message)) {
-            Some((RolloutState::Paused | RolloutState::RollbackPaused, message))
-                if now > self.span.end + QUIET_TIME =>
-            {
-                Progress::Ended(Some(format!("the update is paused: {message}")))
+    }
+
+    /// Decides whether the change has ended. The first matching case applies:
+    ///
+    /// 1. It has failed if its rollout is paused, and nothing has happened for `QUIET_TIME`.
+    /// 2. It continues while the rollout is active, while tasks are missing or starting, and for `QUIET_TIME`
+    ///    after the latest activity.
+    /// 3. Otherwise it is complete.
+    fn find_progress(&self, state: &State, service: &Service, now: SystemTime) -> Progress {
+        let quiet_at = self.span.end + QUIET_TIME;
+        if let Some(rollout) = &service.rollout {
+            let is_paused = matches!(rollout.state, RolloutState::Paused | RolloutState::RollbackPaused);
+            if is_paused && now > quiet_at {
+                return Progress::Ended(Some(format!("the update is paused: {}", rollout.message)));
             }
-            Some((state, _)) if state.is_active() => Progress::Continues,
-            _ if lacks_tasks || self.is_starting() || now < self.span.end + QUIET_TIME => Progress::Continues,
-            _ => Progress::Ended(None),
+            if rollout.state.is_active() {
+                return Progress::Continues;
+            }
+        }
+        // A busy leader may take longer than `QUIET_TIME` to create the first tasks.
+        let lacks_tasks = match service.spec.mode {
+            Mode::Replicated { replicas } if self.tasks.is_empty() => {
+                state.tasks_of(service.id).count() < replicas as usize
+            }
+            _ => false,
+        };
+        if lacks_tasks || self.is_starting() || now < quiet_at {
+            Progress::Continues
+        } else {
+            Progress::Ended(None)
         }
     }
 
@@ -229,11 +255,14 @@ impl ServiceChange {
             Some(TaskStart { step: Span::begin(reached.name(), Some(span.context), now), span })
         });
         let is_over = reached >= TaskState::Running;
+        // Nothing changes if the task's span has ended before, or if the task is still in the same state.
+        // Otherwise the spans are taken out of `entry`, and are put back only if the task is still starting.
         let Some(mut start) = entry.take_if(|start| is_over || start.step.name != reached.name()) else {
             return;
         };
-        let next = Span::begin(reached.name(), Some(start.span.context), now);
-        ended.push(Span { end: now, ..std::mem::replace(&mut start.step, next) });
+        let next_step = Span::begin(reached.name(), Some(start.span.context), now);
+        let finished_step = std::mem::replace(&mut start.step, next_step);
+        ended.push(Span { end: now, ..finished_step });
         if !is_over {
             *entry = Some(start);
             return;
@@ -243,7 +272,9 @@ impl ServiceChange {
             ("wharf.task.id", task.id.to_string()),
             ("container.id", wharf_engine::container_id(task.id)),
         ];
-        span.attributes.extend(task.node.map(|node| ("wharf.node", state.node_name(node))));
+        if let Some(node) = task.node {
+            span.attributes.push(("wharf.node", state.node_name(node)));
+        }
         if !matches!(reached, TaskState::Running | TaskState::Complete) {
             span.error = Some(format!("{}: {}", reached.name(), task.status.message));
             self.span.error.clone_from(&span.error);

@@ -6,7 +6,8 @@
 //! different nodes. The complete copy then becomes the volume's data, a snapshot, or the source of a backup.
 //! A copy that is not used is deleted with the job.
 //!
-//! The data of a volume, a snapshot or a copy is in its subdirectory `_data`.
+//! The data of a volume, a snapshot or a copy is in its subdirectory `_data`. A volume with a *standby* is
+//! replicated to a second node, and its `_data` is a mount of a separate file system.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -80,8 +81,9 @@ impl JobFiles {
         volume_data_dir(self.worker.volumes_dir(), &self.name)
     }
 
-    /// Fails if the volume's data is not in its directory. The cluster does not know the driver of a
-    /// recovered volume.
+    /// Fails if the volume's data belongs to a plugin or to a mounted file system. The node has to check
+    /// this, because the controllers do not know the driver of a volume that they have only learned of from a
+    /// node's report.
     fn check_is_directory(&self) -> io::Result<()> {
         if standby::find_unit(self.worker.volumes_dir(), &self.name).is_some() {
             // A volume with a standby is always a mount, which belongs to the agent.
@@ -118,14 +120,16 @@ impl JobFiles {
         Ok(bytes)
     }
 
+    /// On the source of a move: checks that the volume can leave this node, and returns its size.
     pub(super) fn prepare_move(&mut self) -> io::Result<u64> {
         self.snapshots().check_movable()?;
         self.check_is_directory()?;
-        // A volume that was never used has no directory. Creating it here could come between a task and the
-        // files of its image.
+        // A volume that was never used has no directory. It is not created here, because a task that is just
+        // starting copies the files of its image into a volume that it creates itself.
         if self.data_dir().is_dir() { self.start_scanner(self.data_dir()) } else { Ok(0) }
     }
 
+    /// On the source of a move: sends the changes since the previous round.
     pub(super) fn send_updates(
         &mut self,
         sender: &mpsc::Sender<StreamData>,
@@ -134,6 +138,8 @@ impl JobFiles {
         if is_last {
             self.snapshots().check_movable()?;
         }
+        // The volume had no directory in `prepare_move`. The last round needs one, even if it is empty, to
+        // compute a digest.
         if is_last && self.scanner.is_none() {
             DirBuilder::new().recursive(true).mode(0o755).create(self.data_dir())?;
             self.start_scanner(self.data_dir())?;
@@ -147,7 +153,8 @@ impl JobFiles {
         let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
         check_free_space(copy.directory(), bytes)?;
         if self.has_limit && purpose == Purpose::Data {
-            // The next task sets the limit.
+            // A directory has to be prepared for a limit while it is empty. The next task sets the limit
+            // itself.
             quota::create_directory(&copy.directory().join("_data")).map_err(io::Error::other)?;
         }
         Ok(copy.directory().to_owned())
@@ -163,7 +170,8 @@ impl JobFiles {
         updates.updates.into_iter().try_for_each(|update| replica.send(update))
     }
 
-    /// Adds a part of the cluster's encrypted state to the copy, whose only file it is.
+    /// For a backup of the cluster itself: appends a part of its encrypted state to the copy, which has only
+    /// this one file.
     pub(super) fn append_state(&mut self, data: &[u8]) -> io::Result<()> {
         if self.copy.is_none() {
             fs::create_dir(self.create_directory(0, Purpose::Saving)?.join("_data"))?;
@@ -194,6 +202,7 @@ impl JobFiles {
         Ok(())
     }
 
+    /// On the target of a move: verifies the copy, and turns it into the volume.
     pub(super) fn accept_move(&mut self, accept: &AcceptMove) -> io::Result<()> {
         self.finish_copy(&accept.digest)?;
         let copy = self.take_copy()?;
@@ -202,8 +211,10 @@ impl JobFiles {
 
     /// Turns the copy that a client has uploaded into the volume. Fails if the volume has data already.
     pub(super) fn accept_upload(&mut self) -> io::Result<()> {
+        // A client sends no digest, so the copy is completed without a comparison.
         self.replica.take().ok_or_else(no_copy_error)?.set_directory_times()?;
         let copy = self.take_copy()?;
+        // The uploaded files are recorded, so that a later version of the Compose project can replace them.
         record_upload(&copy.directory().join("_data"))?;
         copy.sync()?;
         self.worker.volume_users.run_if_unused(&self.name, || copy.finish())
@@ -222,6 +233,7 @@ impl JobFiles {
     fn start_local_copy(&mut self, original: PathBuf, purpose: Purpose) -> io::Result<()> {
         let shares_data = can_clone(&original, self.worker.volumes_dir());
         let bytes = self.start_scanner(original)?;
+        // Reflinks need no free space.
         self.start_copy(if shares_data { 0 } else { bytes }, purpose)
     }
 
@@ -262,32 +274,52 @@ impl JobFiles {
     pub(super) fn replace_data(&mut self, snapshot: &str) -> io::Result<()> {
         let copy = self.take_copy()?;
         self.check_is_directory()?;
-        let data = self.data_dir();
-        let snapshots = self.snapshots();
-        // The data of a volume with a standby is on another file system, so it cannot be exchanged.
         let restored = copy.directory().join("_data");
-        if let Some(replacement) = self.worker.standbys.prepare_replacement(&self.name, &restored)? {
-            wharf_image::remove_tree(&restored)?;
-            standby::save_content(&data, restored)?;
-            return self.worker.volume_users.run_if_unused(&self.name, || {
-                snapshots.add(snapshot, copy.directory())?;
-                replacement.commit()
-            });
+        match self.worker.standbys.prepare_replacement(&self.name, &restored)? {
+            Some(replacement) => self.replace_standby_data(&copy, &replacement, snapshot),
+            None => self.exchange_data(&copy, snapshot),
         }
+    }
+
+    /// Replaces the data of a volume with a standby. That data is on another file system, so it cannot be
+    /// renamed. `replacement` already has the new data there, so the directory of `copy` is reused for the
+    /// previous data, and becomes the snapshot.
+    fn replace_standby_data(
+        &self,
+        copy: &IncomingVolume,
+        replacement: &standby::Replacement,
+        snapshot: &str,
+    ) -> io::Result<()> {
+        let copy_data = copy.directory().join("_data");
+        wharf_image::remove_tree(&copy_data)?;
+        standby::save_content(&self.data_dir(), copy_data)?;
+        self.worker.volume_users.run_if_unused(&self.name, || {
+            self.snapshots().add(snapshot, copy.directory())?;
+            replacement.commit()
+        })
+    }
+
+    /// Replaces the data of a volume on the node's own disk by renaming directories.
+    fn exchange_data(&self, copy: &IncomingVolume, snapshot: &str) -> io::Result<()> {
+        let data = self.data_dir();
         let volume = self.worker.volumes_dir().join(&self.name);
         self.worker.volume_users.run_if_unused(&self.name, || {
             DirBuilder::new().recursive(true).mode(0o700).create(&volume)?;
+            // Without previous data, no snapshot is made.
             if !data.is_dir() {
                 return fs::rename(copy.directory().join("_data"), &data);
             }
-            // In this order, a crash at any moment leaves the previous data in the volume or in the snapshot.
-            let directory = snapshots.add(snapshot, copy.directory())?;
-            renameat_with(CWD, directory.join("_data"), CWD, &data, RenameFlags::EXCHANGE).map_err(|error| {
-                // The snapshot has the new data, which is not what its name says. The first error is the more
-                // useful one.
+            // The copy first becomes the snapshot, and then swaps its data with the volume. In this order, a
+            // crash at any moment leaves the previous data in the volume or in the snapshot.
+            let directory = self.snapshots().add(snapshot, copy.directory())?;
+            if let Err(error) = renameat_with(CWD, directory.join("_data"), CWD, &data, RenameFlags::EXCHANGE)
+            {
+                // The snapshot still has the new data instead of the previous data, so it is removed. If that
+                // fails, too, the first error is the more useful one.
                 let _ = move_to_removed(self.worker.volumes_dir(), &directory);
-                error.into()
-            })
+                return Err(error.into());
+            }
+            Ok(())
         })?;
         File::open(&volume)?.sync_all()
     }
@@ -357,7 +389,8 @@ fn can_clone(original: &Path, directory: &Path) -> bool {
     let try_clone = || -> io::Result<bool> {
         let source = tempfile::tempfile_in(directory)?;
         let target = tempfile::tempfile_in(directory)?;
-        // On btrfs, the data of a volume with a limit is a subvolume, which has a device number of its own.
+        // Reflinks only work within one file system. Mount ids are compared instead of device numbers,
+        // because on btrfs, a volume with a limit is a subvolume with a device number of its own.
         let find_mount =
             |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
         Ok(find_mount(original)? == find_mount(directory)? && ioctl_ficlone(&target, &source).is_ok())
