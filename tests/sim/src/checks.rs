@@ -66,7 +66,7 @@ pub enum Check {
     RunRepeated,
     /// A running task was stopped for a successor that no node can run.
     StoppedWithoutReplacement,
-    /// A task was displaced although it is protected, or although that was not necessary or did not help.
+    /// A task was preempted although it is protected, or although that was not necessary or did not help.
     PreemptedInVain,
     /// A task was assigned to a node that cannot run it.
     BadPlacement,
@@ -143,7 +143,7 @@ impl fmt::Display for Check {
             Check::RunLost => "a run of a job was lost",
             Check::RunRepeated => "a run of a job was repeated",
             Check::StoppedWithoutReplacement => "a running task was stopped for one without a node",
-            Check::PreemptedInVain => "a task was displaced in vain",
+            Check::PreemptedInVain => "a task was preempted in vain",
             Check::BadPlacement => "a task was placed on a node that cannot run it",
             Check::StaleRead => "a stale read",
             Check::StaleAssignment => "an agent applied an old assignment",

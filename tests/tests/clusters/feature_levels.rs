@@ -77,6 +77,6 @@ secrets: {{word: {{file: ./word}}}}
     let web =
         format!("services:\n  web: {{image: {image}, command: sleep 1h, volumes: [./page:/page:ro]}}\n");
     let plan = cluster.apply(&stack.replace("services:\n", &web));
-    assert!(plan.contains("./page travels") && plan.contains("unchanged  shop/db"), "{plan}");
+    assert!(plan.contains("./page is uploaded") && plan.contains("unchanged  shop/db"), "{plan}");
     assert_eq!(find_container(&cluster), container);
 }

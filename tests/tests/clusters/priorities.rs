@@ -32,16 +32,16 @@ services:
     );
     cluster.run_line("permit add shop high-priority:10");
     let plan = cluster.run_line(&format!("plan -f {file}"));
-    assert!(plan.contains("it displaces batch/worker.") && plan.contains("which then has no node"), "{plan}");
+    assert!(plan.contains("it preempts batch/worker.") && plan.contains("which then has no node"), "{plan}");
     let plan = cluster.run_line(&format!("--context user plan -f {file}"));
-    assert!(plan.contains("it displaces 1 task with a lower priority") && !plan.contains("batch"), "{plan}");
+    assert!(plan.contains("it preempts 1 task with a lower priority") && !plan.contains("batch"), "{plan}");
 
     cluster.run_line(&format!("--context user apply --yes -f {file}"));
     let node = cluster.wait_for_running("shop/web", 1, 60).remove(0).node;
     assert_eq!(cluster.wait_for_running("shop/cache", 1, 60)[0].node, node);
     let wait_for_victims = |cluster: &Cluster, count: usize| {
         wait_until(
-            "the displaced tasks and their successors say why",
+            "the preempted tasks and their successors say why",
             60,
             || cluster.all_tasks("batch/worker"),
             |tasks| {

@@ -127,7 +127,7 @@ fn check_travelling_files(shop: &Project<'_>) {
         ("job", "volumes: ['./run.sh:/run.sh:ro']"),
     ]);
     let plan = shop.apply(&as_anna);
-    assert_contains(&plan, &["./conf (a.conf, large, link, private) travels with the stack"]);
+    assert_contains(&plan, &["./conf (a.conf, large, link, private) is uploaded with the stack"]);
     assert_eq!(run_in(cluster, "shop/job.1", "/run.sh; stat -c %a /run.sh"), "ran\n750\n");
 
     let moved = shop.directory.with_extension("moved");
@@ -172,7 +172,7 @@ fn check_travelling_files(shop: &Project<'_>) {
     fs::rename(shop.directory.join("conf"), &moved).unwrap();
     cluster.expect_refusal(
         &format!("apply --yes -f {}", shop.file()),
-        "./conf has travelled with the stack so far",
+        "./conf was uploaded with the stack so far",
     );
     fs::rename(&moved, shop.directory.join("conf")).unwrap();
 }
@@ -243,7 +243,7 @@ fn check_data(blog: &Project<'_>) {
     let chosen =
         |from| format!("volumes: [{{type: bind, source: ./files, target: /files, x-wharf-from: {from}}}]");
     blog.declare(&[("db", &chosen("project"))]);
-    assert_contains(&blog.apply(&[]), &["./files (page) travels"]);
+    assert_contains(&blog.apply(&[]), &["./files (page) is uploaded"]);
     assert_contains(&run_in(cluster, "blog/db.1", "touch /files/new 2>&1; true"), &["Read-only"]);
 
     // A path of a node stays one, as in stacks from earlier versions. That also holds for another service.

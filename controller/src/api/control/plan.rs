@@ -129,10 +129,8 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
         for task in tasks.iter().filter(|task| is_visible(&task.service)).take(MAX_NAMED_TASKS) {
             let fate =
                 task.new_node.as_ref().map_or("has no node".to_owned(), |node| format!("starts on {node}"));
-            notes.push((
-                by.clone(),
-                format!("it displaces {} on {}, which then {fate}", task.task, task.node),
-            ));
+            notes
+                .push((by.clone(), format!("it preempts {} on {}, which then {fate}", task.task, task.node)));
             unnamed -= 1;
         }
         if unnamed > 0 {
@@ -140,7 +138,7 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
             let plural = if unnamed == 1 { "" } else { "s" };
             notes.push((
                 by.clone(),
-                format!("it displaces {unnamed}{more} task{plural} with a lower priority"),
+                format!("it preempts {unnamed}{more} task{plural} with a lower priority"),
             ));
         }
     }

@@ -111,7 +111,7 @@ async fn record(
     let name = target.spec.name.to_string();
     let has_failure_changed = reason != target.failure;
     if has_failure_changed && !reason.is_empty() {
-        tracing::warn!(name, reason, "cannot reach a target of messages");
+        tracing::warn!(name, reason, "cannot reach a notification channel");
     }
     // A repeated failure, and a heartbeat (number 0) with the same result, need no write.
     if !has_failure_changed && (result.is_err() || number == 0) {

@@ -249,7 +249,7 @@ pub(super) fn is_within_data(path: &str, data: &[String]) -> bool {
 pub(super) fn refuse_large_files(offer: &OfferedMount) -> Status {
     let OfferedMount { service, source, reason, .. } = offer;
     Status::failed_precondition(format!(
-        "services.{service}: {source} cannot travel with the project, because {reason}; put its files into an image, or remove \
+        "services.{service}: {source} cannot be uploaded with the project, because {reason}; put its files into an image, or remove \
          them from the project; nothing was changed"
     ))
 }

@@ -137,7 +137,7 @@ impl StagedProject {
                 return Err(WriteError::Level { needed: Level::SIXTH, cluster: state.level() }.into());
             }
             let text = format!(
-                "{} is a path of the node, because files only travel once every controller is upgraded",
+                "{} is a path of the node, because files are uploaded only once every controller is upgraded",
                 offer.source
             );
             self.add_note(offer, text);
@@ -448,7 +448,8 @@ impl<'a> Staging<'a> {
                     self.staged.add_differences(&offer.service, &version.changes);
                 } else {
                     let hint = if mount.read_only { "" } else { ", and is mounted read-only" };
-                    let text = format!("{} travels with the stack{hint}", name_files(&offer.source, tree));
+                    let text =
+                        format!("{} is uploaded with the stack{hint}", name_files(&offer.source, tree));
                     self.staged.add_note(offer, text);
                 }
                 mount.kind = Some(mount::Kind::Project(ProjectMount {
@@ -524,7 +525,7 @@ impl<'a> Staging<'a> {
 pub(super) fn refuse_lost_files(offer: &OfferedMount) -> Status {
     let OfferedMount { service, source, reason, .. } = offer;
     Status::failed_precondition(format!(
-        "services.{service}: {source} has travelled with the stack so far, but now {reason}. Change that, or set \
+        "services.{service}: {source} was uploaded with the stack so far, but now {reason}. Change that, or set \
          x-wharf-from: node to use a path of the node; nothing was changed"
     ))
 }

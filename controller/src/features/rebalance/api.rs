@@ -215,7 +215,7 @@ pub(crate) async fn plan_loss(
         node: task.node,
         stranded: task.new_node.is_none(),
         new_node: task.new_node.unwrap_or_default(),
-        reason: format!("displaced by {}", task.by),
+        reason: format!("preempted by {}", task.by),
     });
     let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
     let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));

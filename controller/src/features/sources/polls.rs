@@ -101,7 +101,7 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
         }
         sleep_until(began + MIN_INTERVAL).await;
         if let Err(error) = recorded {
-            tracing::debug!(source = &*name, %error, "cannot record a look at a repository; looking again");
+            tracing::debug!(source = &*name, %error, "cannot record a poll of a repository; polling again");
             continue;
         }
         let interval = source.spec.interval.to_duration();

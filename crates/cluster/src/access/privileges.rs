@@ -35,7 +35,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("device-rules", "", "rules for the devices cgroup"),
     ("device-requests", "", "reserved devices, such as GPUs"),
     ("priority", "", "real-time scheduling, and protection from the OOM killer"),
-    (HIGH_PRIORITY, "NUMBER", "services with a priority up to this number, which displace other services"),
+    (HIGH_PRIORITY, "NUMBER", "services with a priority up to this number, which preempt other services"),
     ("runtime", "NAME", "another OCI runtime"),
     ("annotations", "", "annotations for the OCI runtime"),
     ("log-driver", "NAME", "a log driver that sends to a server"),

@@ -222,7 +222,7 @@ impl Observer {
     /// less important one.
     fn check_preemption(&self, state: &State, victim: &Task, by: ServiceId, findings: &mut Findings) {
         let Some((service, by)) = state.service(victim.service).zip(state.service(by)) else { return };
-        let detail = format!("{} displaces {}", by.name, state.task_name(victim));
+        let detail = format!("{} preempts {}", by.name, state.task_name(victim));
         if by.name.stack.contains(PREVIEW_MARK) && by.name.stack != service.name.stack {
             findings.add(Check::PreemptedInVain, &by.name.stack, format!("the preview {detail}"));
         }

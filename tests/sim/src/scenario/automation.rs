@@ -54,13 +54,13 @@ pub struct Automation {
     /// A user rebalances now and then.
     pub rebalances_by_hand: bool,
     /// Services have priorities, and too little room.
-    pub displaces: bool,
+    pub preempts: bool,
 }
 
 impl Automation {
     /// Everything together.
     pub const ALL: Automation =
-        Automation { scales: true, rebalances: true, rebalances_by_hand: true, displaces: true };
+        Automation { scales: true, rebalances: true, rebalances_by_hand: true, preempts: true };
 }
 
 /// Numbers of the changes in a run.
@@ -130,7 +130,7 @@ fn create_stack(automation: Automation) -> StackSpec {
     db.template.container.mounts = mount("data");
     let mut services =
         vec![("api", api), ("files", files), ("db", db), ("cache", create(3, Order::StopFirst, 0))];
-    if automation.displaces {
+    if automation.preempts {
         let mut urgent = create(3, Order::StopFirst, 300);
         let mut batch = create(16, Order::StopFirst, 300);
         web.template.placement.priority = 10;

@@ -93,7 +93,7 @@ fn scaling_rebalancing_and_displacing_come_to_rest() {
         let automation = match seed % 6 {
             1 => Automation { scales: true, ..none },
             3 => Automation { rebalances: true, ..none },
-            5 => Automation { displaces: true, ..none },
+            5 => Automation { preempts: true, ..none },
             _ => Automation::ALL,
         };
         let changes = run_automation_scenario(seed, automation)
@@ -103,7 +103,7 @@ fn scaling_rebalancing_and_displacing_come_to_rest() {
         reliefs += changes.reliefs;
         preemptions += changes.preemptions;
     }
-    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {preemptions} displaced tasks");
+    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {preemptions} preempted tasks");
     assert!(scalings > 0 && moves > 0 && preemptions > 0);
 }
 
