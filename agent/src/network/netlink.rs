@@ -37,15 +37,16 @@ pub(super) use routes::Route;
 use routes::{build_route_on_any_link, find_route_subnet};
 pub(super) use tunnels::{KernelWireguard, Vxlan, VxlanTransport, list_wireguard_entries};
 
-/// Largest number of attempts to list objects while the kernel still sends a list whose reader was cancelled.
+/// Largest number of attempts to request a list of objects. The kernel refuses a request with `EBUSY` while
+/// it is still sending an earlier list, which happens if the future that read that list was cancelled.
 const MAX_LIST_ATTEMPTS: u32 = 10;
 
 /// Netlink connection to one network namespace: the namespace of the thread that opens the connection.
 #[derive(Debug, Clone)]
 pub(super) struct Netlink {
     handle: Handle,
-    /// Held while a list arrives. The kernel sends one at a time, and refuses further requests for lists
-    /// meanwhile.
+    /// Held while a list arrives. The kernel sends one list at a time on a connection, and refuses further
+    /// requests for lists meanwhile.
     listing: Arc<Mutex<()>>,
 }
 
@@ -60,7 +61,8 @@ pub(super) struct Link {
     pub(super) is_up: bool,
     /// Set if it is a port of a bridge, or part of another link.
     pub(super) has_master: bool,
-    /// Address from which it sends, if it is a tunnel without encryption.
+    /// Address from which the link sends, if it is a VXLAN device with a local IPv4 address. That is a tunnel
+    /// without encryption.
     pub(super) source: Option<Ipv4Addr>,
 }
 
@@ -191,7 +193,8 @@ impl Netlink {
         }
     }
 
-    /// Returns the MTU of the link that has this address, if there is one.
+    /// Returns the MTU of the link that has this address. Returns `None` if no link has the address, or if
+    /// the link is the loopback interface.
     pub(super) async fn link_mtu(&self, address: Ipv4Addr) -> Result<Option<u32>, NetworkError> {
         let request = || self.handle.address().get().set_address_filter(address.into()).execute();
         let found = self.list("addresses", request).await?;
@@ -199,7 +202,7 @@ impl Netlink {
         let link = self.handle.link().get().match_index(index).execute().try_next().await;
         let link = link.map_err(failed(format!("read the link of {address}")))?;
         // A node can have its address on the loopback interface, and announce it to routers. Packets to other
-        // nodes use another interface, whose MTU is lower.
+        // nodes then use another interface, whose MTU is lower, so the loopback interface's MTU is of no use.
         let link = link.filter(|link| !link.header.flags.contains(LinkFlags::Loopback));
         Ok(link.map(|link| Link::from_message(link).mtu))
     }
@@ -255,8 +258,9 @@ impl Netlink {
 
     /// Returns the IPv4 subnets of a link.
     pub(super) async fn subnets(&self, link: u32) -> Result<Vec<Subnet>, NetworkError> {
-        let of_link = self.list_addresses().await?.into_iter().filter(|(.., index)| *index == link);
-        Ok(of_link.map(|(address, prefix, _)| Subnet::new(address, prefix)).collect())
+        let addresses = self.list_addresses().await?;
+        let of_link = addresses.into_iter().filter(|(_address, _prefix_length, index)| *index == link);
+        Ok(of_link.map(|(address, prefix_length, _index)| Subnet::new(address, prefix_length)).collect())
     }
 
     /// Returns the addresses that this machine may use as the source of connections to other machines.
@@ -265,8 +269,9 @@ impl Netlink {
     pub(super) async fn source_addresses(&self, excluded: &[&str]) -> Result<BTreeSet<IpAddr>, NetworkError> {
         let mut by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
         for message in self.list("addresses", || self.handle.address().get().execute()).await? {
-            // The same flag marks secondary IPv4 addresses, which routes and programs may choose as the
-            // source.
+            // Linux uses one flag for temporary IPv6 addresses and for secondary IPv4 addresses. Routes and
+            // programs may choose a secondary IPv4 address as the source, so the flag only excludes IPv6
+            // addresses.
             let is_temporary = message.header.family == AddressFamily::Inet6
                 && message.header.flags.contains(AddressHeaderFlags::Secondary);
             if message.header.scope == AddressScope::Universe && !is_temporary {
@@ -291,7 +296,8 @@ impl Netlink {
         Ok(self.list("routes", request).await?.iter().filter_map(find_route_subnet).collect())
     }
 
-    /// Removes an address from a link of this node.
+    /// Removes a single address (/32 or /128) from the link with this index. Succeeds if the address is
+    /// missing.
     pub(super) async fn remove_address(&self, index: u32, address: IpAddr) -> Result<(), NetworkError> {
         let message = match address {
             IpAddr::V4(ipv4) => {

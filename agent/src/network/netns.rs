@@ -64,8 +64,8 @@ impl NetworkNamespaces {
     pub(super) fn remove(&self, task: TaskId) -> Result<(), NetworkError> {
         let path = self.path(task);
         if is_network_namespace(&path) {
-            // The kernel would keep closing connections alive for minutes while it waits for replies that
-            // cannot arrive any more.
+            // Connections that are closing keep the namespace alive. The kernel would retry them for minutes,
+            // although no reply can arrive any more, so reduce the number of retries.
             let _ = run_in_namespace(&path, || fs::write("/proc/sys/net/ipv4/tcp_orphan_retries", "1"));
         }
         match umount2(&path, MntFlags::MNT_DETACH) {

@@ -1,10 +1,11 @@
 //! Decides how each network of the cluster is configured on this node: the desired state, and the steps to
-//! reach it from the current one. The router runs these steps (`router/reconcile.rs`). The functions are
-//! pure.
+//! reach it from the current one. The input is the *view*, this node's copy of the cluster's networks,
+//! services and tasks. The router runs the steps (`router/reconcile.rs`). The functions are pure.
 //!
-//! Containers reach those on other nodes through a VXLAN device for each network. The VXLAN packets of
-//! encrypted networks pass through the node's only WireGuard device. A plain network that has nodes in other
-//! sites has a second VXLAN device for them, which is like the device of an encrypted network.
+//! Containers reach containers on other nodes through one VXLAN device, or *tunnel*, for each network. The
+//! VXLAN packets of encrypted networks pass through the node's only WireGuard device. Packets between sites
+//! are always encrypted, so a plain network with nodes in other sites has a second, encrypted tunnel for
+//! these nodes.
 //!
 //! Each node has its own subnet of a network, and a *peer* is another node in that network. So one route per
 //! peer is enough, plus one for each *fixed address*: a container's address outside of its node's subnet.
@@ -23,12 +24,13 @@ use super::path_fault::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
 use super::wireguard;
 
-/// Bits of a connection's mark that identify the node that accepted it. Open connections keep their marks
-/// during an upgrade, so these bits must stay. Packets get [another mark](super::netlink::REPLY_MARK),
-/// because VPNs route by these bits.
+/// Bits of a connection's mark that identify the node that accepted the connection on a published port. Open
+/// connections keep their marks during an upgrade, so these bits must not change. Packets get [another
+/// mark](super::netlink::REPLY_MARK), because VPNs route by these bits of a packet's mark.
 pub(super) const ORIGIN_MASK: u32 = 0xffff_0000;
 
-/// Returns the position of a node's subnet (`node_subnet`) in the ingress network (`network`).
+/// Returns the position of a node's subnet (`node_subnet`) in the ingress network (`network`), which carries
+/// the connections to published ports. For example, 10.0.3.0/24 has the position 3 in 10.0.0.0/16.
 pub(super) fn calculate_position(network: Subnet, node_subnet: Subnet) -> u16 {
     let offset = node_subnet.network_address().to_bits() - network.network_address().to_bits();
     (offset >> (32 - u32::from(node_subnet.prefix()))) as u16
@@ -70,24 +72,34 @@ impl NetworkConfig {
         NetworkConfig { encrypted, peers: BTreeMap::new(), ..*self }
     }
 
-    /// Returns the configuration of the device that reaches a peer. Addresses on the WireGuard device are
-    /// IPv6 addresses.
+    /// Returns the network's settings without its peers.
+    fn without_peers(&self) -> NetworkConfig {
+        self.select_tunnel(self.encrypted)
+    }
+
+    /// Returns the configuration of the device that reaches a peer.
     pub(super) fn find_tunnel_to(&self, peer: &PeerNode) -> NetworkConfig {
-        self.select_tunnel(peer.address.is_ipv6())
+        self.select_tunnel(is_behind_wireguard(peer))
     }
 
     /// Returns whether the network needs a second device, for nodes of other sites.
     pub(super) fn needs_second_tunnel(&self) -> bool {
-        !self.encrypted && self.peers.values().any(|peer| peer.address.is_ipv6())
+        !self.encrypted && self.peers.values().any(is_behind_wireguard)
     }
 
     /// Forgets the peers behind the WireGuard device, so that their tunnel and routes are added again.
     pub(super) fn forget_encrypted_peers(&mut self) {
-        self.peers.retain(|_, peer| peer.address.is_ipv4());
+        self.peers.retain(|_, peer| !is_behind_wireguard(peer));
     }
 }
 
-/// Networks by VNI.
+/// Returns whether the packets to a peer of a `NetworkConfig` are encrypted. `choose_route` gives exactly
+/// these peers an IPv6 address: their address on the WireGuard device.
+fn is_behind_wireguard(peer: &PeerNode) -> bool {
+    peer.address.is_ipv6()
+}
+
+/// Networks by VNI (VXLAN network identifier).
 pub(super) type NetworkConfigs = BTreeMap<u32, NetworkConfig>;
 
 /// Returns the desired configuration of a node, which may or may not support IPv6. The ingress network has
@@ -119,39 +131,58 @@ pub(super) struct ChangedRoutes {
     pub(super) observed: NetworkConfigs,
 }
 
-/// Returns the routes to the nodes in which two views differ. `observed` is the configuration for `old`.
-/// Returns `None` if the change may concern more than the plain routes to these nodes.
+/// Returns the routes to the peers in which two views differ. `observed` is the configuration for `old`.
+///
+/// Returns `None` if the caller must compare the whole configuration, because the change may concern more
+/// than the unencrypted routes to these peers' subnets.
 pub(super) fn find_changed_routes(
     old: &ClusterView,
     new: &ClusterView,
     observed: &NetworkConfigs,
 ) -> Option<ChangedRoutes> {
     let change = ViewChange::between(old, new)?;
-    // Faults other than `Broken` limit the MTU of routes.
-    let [old_mtus, new_mtus] =
-        [old, new].map(|view| view.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken));
     let has_ipv6_task = change.tasks.iter().any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
-    if !old_mtus.eq(new_mtus) || (has_ipv6_task && !old.has_ipv6()) {
+    // A new path MTU changes the route to a peer that has not changed itself. The first task with IPv6 adds
+    // IPv6 to the ingress network.
+    if !has_same_path_mtus(old, new) || (has_ipv6_task && !old.has_ipv6()) {
         return None;
     }
     let mut routes = ChangedRoutes { desired: NetworkConfigs::new(), observed: NetworkConfigs::new() };
-    for ((vni, node), peer) in &change.peers {
+    for ((vni, node), new_peer) in &change.peers {
         let network = old.networks.get(vni)?;
         let config = observed.get(vni)?;
-        // WireGuard gets all its peers at once, and a fixed address may move to a node that has not changed.
-        let mut versions = network.peers.get(node).into_iter().chain(peer);
-        if versions.any(|peer| network.encrypts(peer) || !peer.fixed_addresses.is_empty()) {
+        let old_peer = network.peers.get(node);
+        // The fast path handles neither encrypted peers, because WireGuard gets all its peers at once, nor
+        // fixed addresses, because such an address may move to a node that has not changed.
+        let needs_full_comparison =
+            |peer: &PeerNode| network.encrypts(peer) || !peer.fixed_addresses.is_empty();
+        if old_peer.is_some_and(needs_full_comparison) || new_peer.as_ref().is_some_and(needs_full_comparison)
+        {
             return None;
         }
-        let desired = peer.as_ref().and_then(|peer| choose_route(new, new.networks.get(vni)?, *node, peer));
-        for (part, route) in
-            [(&mut routes.desired, desired), (&mut routes.observed, config.peers.get(node).cloned())]
+        // Both sides get the network even without a route. Otherwise `list_steps` would add or remove the
+        // whole network.
+        let desired_part = routes.desired.entry(*vni).or_insert_with(|| config.without_peers());
+        if let Some(peer) = new_peer
+            && let Some(new_network) = new.networks.get(vni)
+            && let Some(route) = choose_route(new, new_network, *node, peer)
         {
-            let part = part.entry(*vni).or_insert_with(|| config.select_tunnel(config.encrypted));
-            part.peers.extend(route.map(|route| (*node, route)));
+            desired_part.peers.insert(*node, route);
+        }
+        let observed_part = routes.observed.entry(*vni).or_insert_with(|| config.without_peers());
+        if let Some(route) = config.peers.get(node) {
+            observed_part.peers.insert(*node, route.clone());
         }
     }
     Some(routes)
+}
+
+/// Returns whether two views limit the MTU of the same paths to the same values. Every fault other than
+/// `Broken` is such a limit.
+fn has_same_path_mtus(old: &ClusterView, new: &ClusterView) -> bool {
+    let old_limits = old.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken);
+    let new_limits = new.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken);
+    old_limits.eq(new_limits)
 }
 
 /// Returns a copy of a peer with only the fields that its routes depend on, so that changes of other fields
@@ -183,10 +214,11 @@ pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peer
         let IpAddr::V4(address) = peer.address else { return None };
         Some((id, wireguard::Peer::new(id, address, peer.translated_address, peer.way, peer.keys?)))
     });
-    // Relay partners come last, so that their entry replaces the entry of the same node as a peer of a
-    // network.
+    // A relay forwards packets between nodes that cannot reach each other. This node's relays or relay
+    // clients come last, so that their entry replaces the entry of the same node as a peer of a network.
     let partners = view.relay_partners.iter().filter_map(|(id, peer)| Some((*id, (*peer)?)));
     let nodes = peers.chain(partners).collect::<BTreeMap<_, _>>().into_values().collect();
+    // Only the agent's userspace WireGuard process can be a relay or use one. The kernel's WireGuard cannot.
     let needs_process = !view.relay_partners.is_empty()
         || list_encrypted_peers(view).any(|(_, peer)| peer.way == PeerPath::Relayed);
     Some(wireguard::Peers { nodes, needs_process })
@@ -228,7 +260,8 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Returns whether this step removes a route that is replaced by one in `desired`.
+    /// Returns whether this step removes a route for which `desired` has a successor. Adding the successor
+    /// replaces the route, so the router can skip the removal.
     pub(super) fn is_replaced_in(&self, desired: &NetworkConfigs) -> bool {
         let peers = |vni| desired.get(vni).into_iter().flat_map(|network| network.peers.values());
         match self {
@@ -246,56 +279,72 @@ impl Step {
 /// Returns the steps from the observed to the desired configuration, in the order in which they must run.
 pub(super) fn list_steps(desired: &NetworkConfigs, observed: &NetworkConfigs) -> Vec<Step> {
     let mut steps = Vec::new();
-    let without_peers = |network: &NetworkConfig| network.select_tunnel(network.encrypted);
-    let is_unchanged = |a: &NetworkConfig, b: &NetworkConfig| without_peers(a) == without_peers(b);
-    // A network that has changed is removed here, and added again below.
+    let has_same_settings = |a: &NetworkConfig, b: &NetworkConfig| a.without_peers() == b.without_peers();
+    // A network whose settings have changed is removed here, and added again below.
     for (vni, current) in observed {
-        if !desired.get(vni).is_some_and(|target| is_unchanged(current, target)) {
+        if !desired.get(vni).is_some_and(|target| has_same_settings(current, target)) {
             steps.push(Step::RemoveNetwork(*vni, current.clone()));
         }
     }
+    let no_peers = BTreeMap::new();
     for (vni, target) in desired {
-        let current = observed.get(vni).filter(|current| is_unchanged(current, target));
-        if current.is_none() {
-            steps.push(Step::AddNetwork(*vni, without_peers(target)));
+        let kept = observed.get(vni).filter(|current| has_same_settings(current, target));
+        if kept.is_none() {
+            steps.push(Step::AddNetwork(*vni, target.without_peers()));
         }
-        if target.needs_second_tunnel() && !current.is_some_and(NetworkConfig::needs_second_tunnel) {
-            steps.push(Step::AddSecondTunnel(*vni, target.select_tunnel(true)));
+        if target.needs_second_tunnel() && !kept.is_some_and(NetworkConfig::needs_second_tunnel) {
+            let encrypted = true;
+            steps.push(Step::AddSecondTunnel(*vni, target.select_tunnel(encrypted)));
         }
-        let current_peers = current.map(|current| current.peers.clone()).unwrap_or_default();
+        let current_peers = kept.map_or(&no_peers, |current| &current.peers);
         // An address can move from one peer to another, so all old routes are removed before the new ones are
         // added.
-        for (id, peer) in &current_peers {
-            let route = peer.without_fixed_addresses();
-            let kept = find_same_route(&target.peers, *id, peer);
-            for address in &peer.fixed_addresses {
-                if !kept.is_some_and(|kept| kept.fixed_addresses.contains(address)) {
-                    steps.push(Step::RemoveAddress(
-                        *vni,
-                        target.find_tunnel_to(peer),
-                        route.clone(),
-                        *address,
-                    ));
-                }
-            }
-            if kept.is_none() {
-                steps.push(Step::RemoveRoute(*vni, target.find_tunnel_to(peer), route));
+        push_route_removals(&mut steps, *vni, target, current_peers);
+        push_route_additions(&mut steps, *vni, target, current_peers);
+    }
+    steps
+}
+
+/// Appends the steps that remove the routes that `current_peers` has and `target` lacks.
+fn push_route_removals(
+    steps: &mut Vec<Step>,
+    vni: u32,
+    target: &NetworkConfig,
+    current_peers: &BTreeMap<NodeId, PeerNode>,
+) {
+    for (id, peer) in current_peers {
+        let route = peer.without_fixed_addresses();
+        let kept = find_same_route(&target.peers, *id, peer);
+        for address in &peer.fixed_addresses {
+            if !kept.is_some_and(|kept| kept.fixed_addresses.contains(address)) {
+                steps.push(Step::RemoveAddress(vni, target.find_tunnel_to(peer), route.clone(), *address));
             }
         }
-        for (id, peer) in &target.peers {
-            let route = peer.without_fixed_addresses();
-            let known = find_same_route(&current_peers, *id, peer);
-            if known.is_none() {
-                steps.push(Step::AddRoute(*vni, target.find_tunnel_to(peer), route.clone()));
-            }
-            for address in &peer.fixed_addresses {
-                if !known.is_some_and(|known| known.fixed_addresses.contains(address)) {
-                    steps.push(Step::AddAddress(*vni, target.find_tunnel_to(peer), route.clone(), *address));
-                }
+        if kept.is_none() {
+            steps.push(Step::RemoveRoute(vni, target.find_tunnel_to(peer), route));
+        }
+    }
+}
+
+/// Appends the steps that add the routes that `target` has and `current_peers` lacks.
+fn push_route_additions(
+    steps: &mut Vec<Step>,
+    vni: u32,
+    target: &NetworkConfig,
+    current_peers: &BTreeMap<NodeId, PeerNode>,
+) {
+    for (id, peer) in &target.peers {
+        let route = peer.without_fixed_addresses();
+        let existing = find_same_route(current_peers, *id, peer);
+        if existing.is_none() {
+            steps.push(Step::AddRoute(vni, target.find_tunnel_to(peer), route.clone()));
+        }
+        for address in &peer.fixed_addresses {
+            if !existing.is_some_and(|existing| existing.fixed_addresses.contains(address)) {
+                steps.push(Step::AddAddress(vni, target.find_tunnel_to(peer), route.clone(), *address));
             }
         }
     }
-    steps
 }
 
 /// Returns the entry of a node in `peers`, if its route is the same as the route of `peer`.

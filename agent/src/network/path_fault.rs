@@ -1,9 +1,11 @@
-//! Paths to other nodes and their faults, as the view stores them. `paths.rs` detects the faults.
+//! Network paths to other nodes, and their faults. `paths.rs` detects the faults. They are stored with the
+//! node's view of the cluster (`view.rs`).
 
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::NodeId;
 
-/// Path to a node. Plain and encrypted packets use different ports, so each kind has its own.
+/// Path to a node. Plain and encrypted packets use different UDP ports, so a node can have one path for each
+/// kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Path {
     pub(super) node: NodeId,

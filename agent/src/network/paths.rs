@@ -23,16 +23,17 @@ use super::rules::VXLAN_PORT;
 use super::view::{ClusterView, TaskEndpoint, list_changes};
 use super::wireguard::WIREGUARD_PORT;
 
-/// Largest number of working paths whose check begins in one round. So a node's cost does not grow with the
-/// cluster.
+/// Largest number of working paths whose check begins in one round. The limit keeps a node's cost from
+/// growing with the cluster.
 const CHECKS_PER_ROUND: usize = 10;
-/// Largest number of broken paths whose check begins in one round. They have a share of their own, so that a
-/// repair is noticed soon.
+/// Largest number of broken paths whose check begins in one round. Broken paths have a separate limit, so
+/// that they don't wait behind working paths and a repair is noticed soon.
 const RECHECKS_PER_ROUND: usize = 5;
 /// Rounds from the beginning of a path's check to the next one, unless there are too many paths.
 const ROUNDS_PER_CHECK: u64 = 2;
-/// Failed checks in a row after which users learn of a path. Together they take longer than it takes to
-/// declare a node down.
+/// Number of failed checks in a row after which a path is reported to users. These checks take longer than
+/// the controllers need to declare a node down, so a node that is simply down is not reported as a broken
+/// path.
 const FAILURES_TO_REPORT: u8 = 3;
 
 /// Everything that the check of a path needs.
@@ -40,7 +41,7 @@ const FAILURES_TO_REPORT: u8 = 3;
 pub(super) struct ProbeTarget {
     /// The other node's own address in a network that uses the path.
     address: Ipv4Addr,
-    /// Address in the other node's subnet of this network that it gives to no container.
+    /// Address in the other node's subnet of this network that is not assigned to containers.
     unused_address: Ipv4Addr,
     /// Address to which the tunnel sends, if the agent knows it.
     endpoint: Option<SocketAddr>,
@@ -52,7 +53,8 @@ pub(super) struct ProbeTarget {
     fault: Option<PathFault>,
 }
 
-/// Returns the paths that the node's networks use.
+/// Returns the paths that the node's networks use. If several networks use a path, the first network provides
+/// the addresses to probe.
 pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, ProbeTarget> {
     let mut targets = BTreeMap::new();
     for network in view.networks.values() {
@@ -64,6 +66,7 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
                 unused_address: peer.subnet.last_address(),
                 endpoint: peer.way.has_fixed_endpoint().then(|| SocketAddr::new(peer.address, port)),
                 link_mtu,
+                // `false` leaves out IPv6's minimum MTU, which may be more than fits through the link.
                 max_size: calculate_network_mtu(link_mtu, path.encrypted, false),
                 fault: view.path_faults.get(&path).copied(),
             });
@@ -72,15 +75,16 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
     targets
 }
 
-/// Index of the tasks that are behind broken paths. It is updated incrementally: the path to a lost node
-/// stays broken for long, and meanwhile a change of one task must not examine all others.
+/// Index of the tasks that are behind broken paths. The path to a lost node stays broken for a long time, so
+/// the index is updated incrementally. Otherwise each change of one task would examine all tasks during that
+/// time.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableTasks {
     /// VNI and node of each peer that a network does not reach.
     broken: BTreeSet<(u32, NodeId)>,
-    /// This node, while its network is damaged.
+    /// Id of this node, while its own network configuration is damaged and not yet repaired.
     pub(super) damaged_node: Option<NodeId>,
-    /// Tasks that the following fields describe.
+    /// Tasks of the view from which `cut_off` and `reached` were computed.
     tasks: OrdMap<TaskId, TaskEndpoint>,
     /// Tasks behind a broken path.
     cut_off: BTreeSet<TaskId>,
@@ -89,18 +93,15 @@ pub(super) struct UnreachableTasks {
 }
 
 impl UnreachableTasks {
-    /// Returns a view in which the tasks behind a broken path or on a damaged node are moved to
-    /// `starting_tasks`, so that they get no new connections. They are not moved if their service has no
-    /// reachable task on another node, because a firewall may drop only the probes.
+    /// Returns a copy of the view in which the tasks behind a broken path or on the damaged node are moved to
+    /// `starting_tasks`, which get no new connections of their service.
+    ///
+    /// A task is moved only if its service has a reachable task on another node. Otherwise it is still worth
+    /// trying, because a firewall may drop only the probes.
     pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
-        let mut broken = BTreeSet::new();
-        for (vni, network) in &view.networks {
-            let is_broken = |node: &NodeId| view.find_path_fault(network, *node) == Some(PathFault::Broken);
-            broken.extend(
-                view.path_faults.keys().map(|path| path.node).filter(is_broken).map(|node| (*vni, node)),
-            );
-        }
+        let broken = list_broken_peers(view);
         if broken != self.broken {
+            // Any task may be affected, so empty the index. `update_index` then examines all tasks.
             *self =
                 UnreachableTasks { broken, damaged_node: self.damaged_node, ..UnreachableTasks::default() };
         }
@@ -115,13 +116,7 @@ impl UnreachableTasks {
             .iter()
             .flat_map(|node| view.tasks.iter().filter(move |(_, task)| task.node == *node));
         for (id, task) in cut_off.chain(on_damaged_node) {
-            // Only reachable tasks count as an alternative, so a damaged node prefers its own tasks to tasks
-            // that it cannot reach.
-            let mut reachable =
-                self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
-            let has_alternative = reachable
-                .any(|(_, other)| view.tasks.get(other).is_some_and(|other| other.node != task.node));
-            if has_alternative {
+            if self.has_alternative(task, view) {
                 usable.tasks.remove(id);
                 usable.starting_tasks.insert(*id, task.clone());
             }
@@ -129,10 +124,19 @@ impl UnreachableTasks {
         usable
     }
 
+    /// Returns whether a task's service has a reachable task on another node. Tasks behind a broken path
+    /// don't count, so a damaged node prefers its own tasks to tasks that it cannot reach.
+    fn has_alternative(&self, task: &TaskEndpoint, view: &ClusterView) -> bool {
+        let whole_service = (task.service, TaskId(0))..=(task.service, TaskId(u64::MAX));
+        let mut reachable = self.reached.range(whole_service);
+        reachable.any(|(_, id)| view.tasks.get(id).is_some_and(|other| other.node != task.node))
+    }
+
+    /// Sorts the tasks that have changed since the previous call into `cut_off` and `reached`.
     fn update_index(&mut self, tasks: &OrdMap<TaskId, TaskEndpoint>) {
-        let known = std::mem::replace(&mut self.tasks, tasks.clone());
-        for (id, task) in list_changes(&known, tasks) {
-            if let Some(old) = known.get(&id) {
+        let previous_tasks = std::mem::replace(&mut self.tasks, tasks.clone());
+        for (id, task) in list_changes(&previous_tasks, tasks) {
+            if let Some(old) = previous_tasks.get(&id) {
                 self.cut_off.remove(&id);
                 self.reached.remove(&(old.service, id));
             }
@@ -144,6 +148,20 @@ impl UnreachableTasks {
             }
         }
     }
+}
+
+/// Returns each node that a network does not reach, with the VNI of that network.
+fn list_broken_peers(view: &ClusterView) -> BTreeSet<(u32, NodeId)> {
+    let mut broken = BTreeSet::new();
+    for (vni, network) in &view.networks {
+        for path in view.path_faults.keys() {
+            // The network may use the other path to this node, or not contain the node at all.
+            if view.find_path_fault(network, path.node) == Some(PathFault::Broken) {
+                broken.insert((*vni, path.node));
+            }
+        }
+    }
+    broken
 }
 
 /// Decides which paths are checked next.
@@ -182,12 +200,13 @@ impl Schedule {
             due.into_iter().partition(|(_, progress)| progress.failures > 0);
         let chosen =
             broken.into_iter().take(RECHECKS_PER_ROUND).chain(working.into_iter().take(CHECKS_PER_ROUND));
-        let begin = |(path, progress): (&Path, &mut Progress)| {
+        let mut begun = Vec::new();
+        for (path, progress) in chosen {
             progress.due = round + ROUNDS_PER_CHECK;
             progress.is_running = true;
-            *path
-        };
-        chosen.map(begin).collect()
+            begun.push(*path);
+        }
+        begun
     }
 
     /// Records the end of a check.

@@ -88,15 +88,17 @@ impl PortBinder for SocketBinder {
             Protocol::Udp => SockType::Datagram,
         };
         let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
-        // Two other processes must be able to share the port: the node's DNS server, and in a rootless agent
-        // the process that holds the namespaces, which binds every published port to forward it from the
-        // machine's network.
+        // `SO_REUSEPORT` lets these processes share the port:
+        // * The node's DNS server shares the DNS ports.
+        // * With a rootless agent, the process that holds the agent's namespaces shares every published port.
+        //   It binds the port to forward connections from the machine's network.
         let is_rootless = is_rootless();
         setsockopt(&socket, ReusePort, &(is_rootless || [DNS_PORT, OWN_DNS_PORT].contains(&port)))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
         match bind(socket.as_raw_fd(), &SockaddrIn::from(address)) {
-            // Connections of a program that no longer listens, such as the proxy, must not keep the port.
-            // Afterwards the option is cleared, because it would let others share the port.
+            // Connections that a former listener has left behind, such as the proxy's, must not block the
+            // port, so try again with `SO_REUSEADDR`. Afterwards the option is cleared, because it would let
+            // other sockets bind the port too.
             Err(Errno::EADDRINUSE) if protocol == Protocol::Tcp => {
                 setsockopt(&socket, ReuseAddr, &true)?;
                 bind(socket.as_raw_fd(), &SockaddrIn::from(address))?;
@@ -104,8 +106,9 @@ impl PortBinder for SocketBinder {
             }
             result => result?,
         }
-        // The packet filter cannot forward packets to `::1`, so a listener accepts them. The machine's `::1`
-        // is not in the network namespace of a rootless agent.
+        // The packet filter cannot forward packets to `::1`, so a listener accepts them for a port on all
+        // addresses. A rootless agent starts no listener, because the machine's `::1` is not in its network
+        // namespace.
         let serves_loopback = host_ip.is_none() && !is_rootless;
         Ok(BoundPort {
             _socket: socket,
@@ -121,8 +124,8 @@ type PortKey = (Protocol, u16, Option<Ipv4Addr>);
 #[derive(Debug)]
 pub struct PortAllocator<B: PortBinder> {
     binder: B,
-    /// Task and reservation of each port. The reservation is missing if another program bound the port while
-    /// no agent was running; the container keeps the port anyway.
+    /// Task and reservation of each host port. The reservation is missing if another process bound the port
+    /// while no agent was running. The container keeps the port anyway.
     allocated: BTreeMap<PortKey, (TaskId, Option<B::Binding>)>,
     /// Ports that every node publishes. The reservation is missing while another socket has the port.
     ingress_ports: BTreeMap<NodePort, Option<B::Binding>>,
@@ -155,13 +158,13 @@ impl<B: PortBinder> PortAllocator<B> {
         }
     }
 
-    /// Leaves these ports to the programs that had them during a previous agent process.
+    /// Marks the ports as taken that a previous agent process had found to be taken.
     pub fn restore_taken_ports(&mut self, ports: &BTreeSet<NodePort>) {
         self.taken = TakenPorts::restore(ports, Instant::now());
     }
 
-    /// Reserves exactly these ports, which every node publishes, except ports that other processes on the
-    /// node occupy. `list_listening` returns the ports at which programs listen.
+    /// Makes `wanted` the set of ingress ports: releases the others, and reserves the new ones unless they
+    /// are taken. `list_listening` returns the ports on which processes of the node listen.
     pub fn set_ingress_ports(
         &mut self,
         wanted: &BTreeSet<NodePort>,
@@ -169,19 +172,21 @@ impl<B: PortBinder> PortAllocator<B> {
     ) {
         self.ingress_ports.retain(|port, _| wanted.contains(port));
         self.taken.retain(wanted);
-        let new = wanted.iter().filter(|port| !self.ingress_ports.contains_key(port)).copied().collect();
-        self.reserve_ingress_ports(new, list_listening);
+        let added = wanted.iter().filter(|port| !self.ingress_ports.contains_key(port)).copied().collect();
+        self.reserve_ingress_ports(added, list_listening);
     }
 
-    /// Checks again the ports that every node publishes and that have no reservation.
+    /// Tries again to reserve the ingress ports that have no reservation.
     pub fn retry_ingress_ports(&mut self, list_listening: impl FnOnce() -> BTreeSet<NodePort>) {
         let missing = self.ingress_ports.iter().filter(|(_, binding)| binding.is_none());
         self.reserve_ingress_ports(missing.map(|(port, _)| *port).collect(), list_listening);
     }
 
-    /// Binds the ports that are not taken. A port that cannot be bound is still published, because no
-    /// listener loses its traffic: the socket in the way is an outgoing connection, or listens on an address
-    /// that published ports do not cover.
+    /// Records which of these ingress ports are taken, and binds the others.
+    ///
+    /// A port that is not taken is published even if it cannot be bound. The socket in the way is then an
+    /// outgoing connection, or listens on an address that published ports do not cover, so no listener loses
+    /// its traffic.
     fn reserve_ingress_ports(
         &mut self,
         ports: Vec<NodePort>,
@@ -193,25 +198,28 @@ impl<B: PortBinder> PortAllocator<B> {
         let listening = list_listening();
         let now = Instant::now();
         for port @ (protocol, number) in ports {
-            // If a task of this node still has the port with `mode: host`, the listening socket is this
-            // agent's own.
-            let is_own = self.find_conflicting_task(None, protocol, number).is_some();
-            let is_taken = self.taken.observe(port, listening.contains(&port) && !is_own, now);
+            // If a task of this node still has the port as a host port, the listening socket is this agent's
+            // own, and does not make the port taken.
+            let is_host_port = self.find_conflicting_task(None, protocol, number).is_some();
+            let has_foreign_listener = listening.contains(&port) && !is_host_port;
+            // A port stays taken for a grace period after its listener has gone.
+            let is_taken = self.taken.observe(port, has_foreign_listener, now);
             let binding = if is_taken { None } else { self.binder.bind_port(None, protocol, number).ok() };
             self.ingress_ports.insert(port, binding);
         }
     }
 
-    /// Returns the ports that every node should publish, but that programs of this node keep.
+    /// Returns the ingress ports that this node leaves to other processes.
     pub fn list_taken_ports(&self) -> BTreeSet<NodePort> {
         self.taken.list()
     }
 
-    /// Allocates the ports that a task publishes on its own node: all of them or none. Ports that every node
-    /// publishes are left out, because [`PortAllocator::set_ingress_ports`] reserves them.
+    /// Allocates a task's host ports: all of them or none. Ingress ports in `wanted` are left out, because
+    /// [`PortAllocator::set_ingress_ports`] reserves them.
     ///
     /// # Errors
-    /// If one of the ports is in use already.
+    /// If one of the ports is in use already, a range has no free port, or a `host_ip` is not an IPv4 address
+    /// of the node.
     pub fn allocate(&mut self, task: TaskId, wanted: &[Port]) -> Result<Vec<PublishedPort>, NetworkError> {
         let mut published_ports = Vec::new();
         for port in wanted.iter().filter(|port| port.mode == PortMode::Host) {
@@ -229,7 +237,8 @@ impl<B: PortBinder> PortAllocator<B> {
     fn allocate_port(&mut self, task: TaskId, port: &Port) -> Result<PublishedPort, NetworkError> {
         let host_ip = match port.host_ip.as_deref().map(str::parse::<Ipv4Addr>) {
             None => None,
-            Some(Ok(address)) => (!address.is_unspecified()).then_some(address),
+            Some(Ok(address)) if address.is_unspecified() => None,
+            Some(Ok(address)) => Some(address),
             Some(Err(_)) => {
                 return Err(NetworkError::UnsupportedAddress(port.host_ip.clone().unwrap_or_default()));
             }
@@ -304,7 +313,8 @@ impl<B: PortBinder> PortAllocator<B> {
         protocol: Protocol,
         port: u16,
     ) -> Option<TaskId> {
-        // `None`, the key for all addresses, comes before every single address.
+        // The range covers every key of this port: `None` is the lowest address, and 255.255.255.255 the
+        // highest.
         let range = (protocol, port, None)..=(protocol, port, Some(Ipv4Addr::BROADCAST));
         let conflicts = |other: Option<Ipv4Addr>| host_ip.is_none() || other.is_none() || host_ip == other;
         self.allocated.range(range).find(|((_, _, other), _)| conflicts(*other)).map(|(_, (task, _))| *task)

@@ -4,6 +4,7 @@
 //! serialized names must stay. This module does no I/O.
 
 mod change;
+mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,10 +12,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
 use wharf_cluster::peer_paths::PeerPath;
-use wharf_proto::{convert::parse_allowed_sources, v1};
+use wharf_proto::v1;
 use wharf_routes::control::CanaryShare;
 
 use super::RequestedNetwork;
@@ -25,6 +25,10 @@ use super::wireguard::{self, Keys};
 pub(crate) use change::ViewChange;
 use change::apply_changes;
 pub(super) use change::list_changes;
+use messages::{
+    read_cni_network, read_endpoint_or_warn, read_network, read_peer, read_relay_partner, read_service,
+    read_way,
+};
 
 /// Networks of this node, the services in them, and their reachable tasks. Copies share the large maps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,15 +42,17 @@ pub struct ClusterView {
     pub services: OrdMap<ServiceId, Service>,
     /// Running and healthy tasks of these services, on all nodes.
     pub tasks: OrdMap<TaskId, TaskEndpoint>,
-    /// Tasks that have not passed their health check yet, and canaries. Only their own names resolve to them.
+    /// Tasks that have not passed their health check yet, and canaries, which try out a new template during a
+    /// rollout. Their own names resolve to them, but their service's name does not.
     #[serde(default)]
     pub starting_tasks: OrdMap<TaskId, TaskEndpoint>,
-    /// Ports of these services that this node does not publish, because its programs keep them. The agent
-    /// sets this itself.
+    /// Ports of these services that this node does not publish, because other processes on the machine
+    /// already use them. The agent sets this field itself.
     #[serde(default)]
     pub taken_ports: BTreeSet<NodePort>,
-    /// Relays of this node, or the nodes whose relay it is. A relay forwards encrypted packets between nodes
-    /// that cannot reach each other. `None` stands for a node that has reported no key yet.
+    /// The nodes that are relays for this node, or the nodes for which this node is a relay. A relay forwards
+    /// encrypted packets between nodes that cannot reach each other. `None` stands for a node that has
+    /// reported no key yet.
     #[serde(default)]
     pub relay_partners: BTreeMap<NodeId, Option<wireguard::Peer>>,
     /// Faults of the paths to other nodes. The agent finds these itself.
@@ -59,7 +65,8 @@ pub struct ClusterView {
 pub struct NodeNetwork {
     /// Full name, such as `shop_back`.
     pub name: String,
-    /// Set if each node has a network of its own: there are no peers.
+    /// Set if the network has the driver `bridge`. Each node then has a separate instance of the network, so
+    /// there are no peers.
     pub bridge: bool,
     /// Addresses of the whole network.
     pub subnet: Subnet,
@@ -77,27 +84,35 @@ pub struct NodeNetwork {
     pub mtu: Option<u32>,
     /// Other nodes that are in the network.
     pub peers: OrdMap<NodeId, PeerNode>,
-    /// Set if some of them are in another site.
+    /// Set if some peers are in another site than this node. Packets between sites are always encrypted.
     #[serde(default)]
     pub spans_sites: bool,
 }
 
 impl NodeNetwork {
-    /// Returns whether the network's packets to this node are encrypted.
+    /// Returns whether the network's packets to a peer are encrypted: the network is encrypted, or the peer
+    /// is in another site.
     pub(super) fn encrypts(&self, peer: &PeerNode) -> bool {
         self.encrypted || peer.way != PeerPath::Plain
     }
 
+    /// Applies an update that lists only the peers that have changed or left.
     fn change_peers(&mut self, changes: &v1::PeerChanges) {
-        // A peer that has lost its address is left out, as in the description of a whole network.
+        // Remove the changed peers as well, and add them again below. So a peer that has lost its address
+        // ends up missing, as it would after a description of the whole network.
         for node in changes.gone_nodes.iter().chain(changes.peers.iter().map(|peer| &peer.node)) {
             if let Ok(node) = node.parse::<NodeId>() {
                 self.peers.remove(&node);
             }
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
-        self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain)
-            || (self.spans_sites && self.peers.values().any(|peer| peer.way != PeerPath::Plain));
+        let reports_other_site = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain);
+        if reports_other_site {
+            self.spans_sites = true;
+        } else if self.spans_sites {
+            // The last peer in another site may have left.
+            self.spans_sites = self.peers.values().any(|peer| peer.way != PeerPath::Plain);
+        }
     }
 }
 
@@ -137,13 +152,14 @@ pub struct PeerNode {
     /// Address of the NAT gateway in front of the node, if `address` may be out of reach.
     #[serde(default)]
     pub translated_address: Option<Ipv4Addr>,
-    /// MTU of the route to the node, if its path is narrow. Only the configuration for the kernel has it.
+    /// MTU of the route to the node, if the path to it carries only smaller packets than this node's link. It
+    /// is `None` in the view, and is set only in the copies that `network_config.rs` makes.
     #[serde(skip)]
     pub route_mtu: Option<u32>,
 }
 
 impl PeerNode {
-    /// Creates a node of this site that has nothing but its subnet.
+    /// Creates a peer in this node's site, without keys and without further addresses.
     pub(super) fn new(address: IpAddr, subnet: Subnet) -> Self {
         let addresses = Vec::new();
         let fixed_addresses = BTreeSet::new();
@@ -160,7 +176,7 @@ impl PeerNode {
         }
     }
 
-    /// Returns the node without the addresses that have routes of their own.
+    /// Returns a copy without the fixed addresses, each of which has a route of its own.
     pub(super) fn without_fixed_addresses(&self) -> Self {
         PeerNode { fixed_addresses: BTreeSet::new(), ..self.clone() }
     }
@@ -182,14 +198,16 @@ pub struct Service {
     pub ports: BTreeMap<(u16, Protocol), u16>,
     /// Set if a node sends connections to these ports to its own tasks, as long as it has any.
     pub local: bool,
-    /// Replaces `ports` if there are `allowed_sources`, so that an older agent does not publish them from the
-    /// stored view.
+    /// Published ports of a service that has `allowed_sources`. Its `ports` are then empty. The field is
+    /// separate so that an older agent, which reads the stored view but ignores `allowed_sources`, does not
+    /// open these ports to everyone.
     #[serde(default, with = "pairs")]
     pub limited_ports: BTreeMap<(u16, Protocol), u16>,
     /// Addresses that may connect to `limited_ports`.
     #[serde(default)]
     pub allowed_sources: AllowedSources,
-    /// Set if other stacks find the service only by names with its stack.
+    /// Set if the service belongs to a preview, a temporary stack for a branch or a pull request. Other
+    /// stacks find such a service only by names that include its stack.
     #[serde(default)]
     pub is_preview: bool,
 }
@@ -235,7 +253,7 @@ pub struct TaskEndpoint {
     /// Lowest TCP port that its image exposes.
     #[serde(default)]
     pub exposed_port: Option<u16>,
-    /// Set for a canary that gets requests.
+    /// Share of the service's requests that the task gets, if it is a canary that gets requests.
     #[serde(default)]
     pub canary: Option<CanaryShare>,
 }
@@ -252,6 +270,7 @@ impl ClusterView {
     /// only the entries that it contains. Entries that cannot be parsed are left out.
     pub fn apply_update(&mut self, update: v1::NetworkNews) {
         if update.full {
+            // Keep the faults, because the agent has found them itself and no update contains them.
             *self =
                 ClusterView { path_faults: std::mem::take(&mut self.path_faults), ..ClusterView::default() };
         }
@@ -272,18 +291,7 @@ impl ClusterView {
             self.starting_tasks.remove(&id);
         }
         for network in update.networks {
-            let name = network.name.clone();
-            let stored = if network.driver == "cni" {
-                read_cni_network(network).map(|(vni, network)| drop(self.cni_networks.insert(vni, network)))
-            } else {
-                read_network(network).map(|(vni, network)| self.insert_network(vni, network))
-            };
-            if stored.is_none() {
-                tracing::warn!(
-                    network = name,
-                    "cannot read the controller's description of a network: ignoring it"
-                );
-            }
+            self.update_network(network);
         }
         for changes in update.peer_changes {
             if let Some(network) = self.networks.get_mut(&changes.vni) {
@@ -291,19 +299,9 @@ impl ClusterView {
             }
         }
         for service in update.services {
-            let stack = service.stack.clone();
-            let name = service.name.clone();
-            match read_service(service) {
-                Some((id, service)) => drop(self.services.insert(id, service)),
-                None => {
-                    tracing::warn!(
-                        stack,
-                        service = name,
-                        "cannot read the controller's description of a service: ignoring it"
-                    );
-                }
-            }
+            self.update_service(service);
         }
+        // A task is in only one of `tasks` and `starting_tasks`.
         for (id, task) in update.tasks.into_iter().filter_map(read_endpoint_or_warn) {
             self.tasks.insert(id, task);
             self.starting_tasks.remove(&id);
@@ -314,7 +312,38 @@ impl ClusterView {
         }
     }
 
-    /// Stores a network. Its unchanged peers stay shared with the copies of the view.
+    /// Stores the description of a network, or logs a warning if it is not valid.
+    fn update_network(&mut self, message: v1::NodeNetwork) {
+        let name = message.name.clone();
+        if message.driver == "cni" {
+            if let Some((vni, network)) = read_cni_network(message) {
+                self.cni_networks.insert(vni, network);
+                return;
+            }
+        } else if let Some((vni, network)) = read_network(message) {
+            self.insert_network(vni, network);
+            return;
+        }
+        tracing::warn!(network = name, "cannot read the controller's description of a network: ignoring it");
+    }
+
+    /// Stores the description of a service, or logs a warning if it is not valid.
+    fn update_service(&mut self, message: v1::ServiceEndpoint) {
+        let stack = message.stack.clone();
+        let name = message.name.clone();
+        let Some((id, service)) = read_service(message) else {
+            tracing::warn!(
+                stack,
+                service = name,
+                "cannot read the controller's description of a service: ignoring it"
+            );
+            return;
+        };
+        self.services.insert(id, service);
+    }
+
+    /// Stores a network. If the network is known, this patches its old map of peers instead of taking the new
+    /// map. So the unchanged peers stay shared with the copies of the view, and comparing them stays cheap.
     fn insert_network(&mut self, vni: u32, mut network: NodeNetwork) {
         if let Some(NodeNetwork { mut peers, .. }) = self.networks.remove(&vni) {
             let changes = list_changes(&peers, &network.peers);
@@ -335,7 +364,8 @@ impl ClusterView {
         self.path_faults.get(&Path { node, encrypted }).copied()
     }
 
-    /// Returns the MTU of the path on which a network reaches a node, if that path is narrow.
+    /// Returns the MTU of the path on which a network reaches a node, if it is lower than this node's link
+    /// allows.
     pub(super) fn find_path_mtu(&self, network: &NodeNetwork, node: NodeId) -> Option<u32> {
         match self.find_path_fault(network, node)? {
             PathFault::Narrow(mtu) => Some(mtu),
@@ -354,17 +384,20 @@ impl ClusterView {
         &self,
         networks: &[RequestedNetwork<'a>],
     ) -> (Vec<RequestedNetwork<'a>>, BTreeMap<u32, CniNetwork>) {
-        let is_wanted = |name: &str| networks.iter().any(|(wanted, _)| *wanted == name);
-        let cni_networks = self.cni_networks.iter().filter(|(_, network)| is_wanted(&network.name));
-        let cni_networks: BTreeMap<u32, CniNetwork> =
-            cni_networks.map(|(vni, network)| (*vni, network.clone())).collect();
-        let is_routed =
-            |(name, _): &&RequestedNetwork<'a>| !cni_networks.values().any(|network| network.name == *name);
-        (networks.iter().filter(is_routed).copied().collect(), cni_networks)
+        let is_requested = |name: &str| networks.iter().any(|(requested, _)| *requested == name);
+        let cni_networks: BTreeMap<u32, CniNetwork> = self
+            .cni_networks
+            .iter()
+            .filter(|(_, network)| is_requested(&network.name))
+            .map(|(vni, network)| (*vni, network.clone()))
+            .collect();
+        let is_cni_network = |name: &str| cni_networks.values().any(|network| network.name == name);
+        let routed_networks = networks.iter().filter(|(name, _)| !is_cni_network(name)).copied().collect();
+        (routed_networks, cni_networks)
     }
 
-    /// Returns the addresses that this node and the others have in the networks. Their proxies connect from
-    /// these.
+    /// Returns the addresses that this node and its peers have in the networks: the first address of each
+    /// node's subnet. The nodes' proxies connect from these addresses.
     pub fn list_node_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let subnets = self
             .networks
@@ -381,7 +414,8 @@ impl ClusterView {
     /// Returns the addresses of a task in a network.
     pub fn task_addresses(&self, task: &TaskEndpoint, vni: u32) -> impl Iterator<Item = IpAddr> + use<> {
         let ipv6 = match self.networks.get(&vni) {
-            // In the ingress network, a task has an IPv6 address only if it has one in another network.
+            // The ingress network carries the connections to published ports. In it, a task has an IPv6
+            // address only if it has one in another network.
             Some(network) if network.name == INGRESS_NETWORK => task.ipv6,
             Some(network) => network.ipv6,
             // Networks of CNI plugins have no IPv6 here.
@@ -458,113 +492,6 @@ impl DnsData {
             && self.client_name_servers == *client_name_servers
             && self.client_search_domains == *client_search_domains
     }
-}
-
-fn read_endpoint_or_warn(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
-    let name = message.id.clone();
-    let endpoint = read_endpoint(message);
-    if endpoint.is_none() {
-        tracing::warn!(task = name, "cannot read the controller's description of a task: ignoring it");
-    }
-    endpoint
-}
-
-/// Converts the description of a network. Returns `None` if it is not valid.
-fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork)> {
-    let network = NodeNetwork {
-        name: message.name,
-        bridge: message.driver == "bridge",
-        subnet: message.subnet.parse().ok()?,
-        node_subnet: message.own.parse().ok()?,
-        internal: message.internal,
-        ipv6: message.ipv6,
-        encrypted: message.encrypted,
-        mtu: Some(message.mtu).filter(|mtu| *mtu != 0),
-        spans_sites: message.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain),
-        // A peer without a known address is reported again as soon as its address is known.
-        peers: message.peers.iter().filter_map(read_peer).collect(),
-    };
-    Some((message.vni, network))
-}
-
-/// Converts the description of a peer. Returns `None` if it is not valid.
-fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
-    let node = PeerNode {
-        address: peer.address.parse().ok()?,
-        addresses: peer.addresses.iter().filter_map(|address| address.parse().ok()).collect(),
-        subnet: peer.subnet.parse().ok()?,
-        fixed_addresses: peer.fixed_addresses.iter().filter_map(|address| address.parse().ok()).collect(),
-        keys: peer.wireguard_key.parse().ok(),
-        way: read_way(peer),
-        translated_address: peer.translated_address.parse().ok(),
-        route_mtu: None,
-    };
-    Some((peer.node.parse().ok()?, node))
-}
-
-/// Returns how this node reaches a peer. A value that only newer versions know counts as `Direct`, so that
-/// the packets are encrypted.
-fn read_way(peer: &v1::NetworkPeer) -> PeerPath {
-    PeerPath::from_keyword(&peer.way).unwrap_or(PeerPath::Direct)
-}
-
-/// Converts the description of a relay, or of a relay's client. Returns `None` if it is not valid.
-fn read_relay_partner(message: &v1::NetworkPeer) -> Option<(NodeId, Option<wireguard::Peer>)> {
-    let node = message.node.parse().ok()?;
-    let address = message.address.parse().ok()?;
-    let create = |keys| {
-        wireguard::Peer::new(node, address, message.translated_address.parse().ok(), read_way(message), keys)
-    };
-    Some((node, message.wireguard_key.parse().ok().map(create)))
-}
-
-/// Converts the description of a network that CNI plugins create. Returns `None` if it is not valid.
-fn read_cni_network(message: v1::NodeNetwork) -> Option<(u32, CniNetwork)> {
-    let subnet = message.subnet.parse().ok()?;
-    let node_subnet = message.own.parse().ok()?;
-    Some((message.vni, CniNetwork { name: message.name, list: message.conf_list, subnet, node_subnet }))
-}
-
-/// Converts the description of a service. Returns `None` if it is not valid.
-fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, Service)> {
-    let member = |network: v1::ServiceNetwork| {
-        Some((
-            network.vni,
-            ServiceNetwork { address: network.address.parse().ok()?, aliases: network.aliases },
-        ))
-    };
-    let port = |port: v1::IngressPort| {
-        let protocol = if port.protocol == "udp" { Protocol::Udp } else { Protocol::Tcp };
-        Some(((u16::try_from(port.published).ok()?, protocol), u16::try_from(port.target).ok()?))
-    };
-    let service = Service {
-        stack: message.stack,
-        name: message.name,
-        dnsrr: message.dnsrr,
-        networks: message.networks.into_iter().map(member).collect::<Option<_>>()?,
-        ports: message.ports.into_iter().map(port).collect::<Option<_>>()?,
-        local: message.local,
-        is_preview: message.is_preview,
-        limited_ports: message.limited_ports.into_iter().map(port).collect::<Option<_>>()?,
-        allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
-    };
-    Some((message.id.parse().ok()?, service))
-}
-
-fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
-    let address = |(vni, text): (u32, String)| Some((vni, text.parse().ok()?));
-    let endpoint = TaskEndpoint {
-        service: message.service.parse().ok()?,
-        node: message.node.parse().ok()?,
-        slot: message.slot,
-        hostname: message.hostname,
-        addresses: message.addresses.into_iter().map(address).collect::<Option<_>>()?,
-        aliases: message.aliases.into_iter().map(|alias| (alias.vni, alias.name)).collect(),
-        ipv6: message.ipv6,
-        exposed_port: u16::try_from(message.exposed_port).ok().filter(|port| *port != 0),
-        canary: message.canary.map(|v1::CanaryShare { update, percent }| CanaryShare { update, percent }),
-    };
-    Some((message.id.parse().ok()?, endpoint))
 }
 
 #[cfg(test)]

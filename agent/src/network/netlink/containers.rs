@@ -1,5 +1,9 @@
 //! Creates and changes the links between the node and its containers (pairs of virtual Ethernet devices),
 //! with their addresses and routes.
+//!
+//! A container has an address in each of its networks, all on one interface. Each [`SourceRoute`] says which
+//! of these addresses is the source of connections to a range of destinations. All routes lead through the
+//! node.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
@@ -7,7 +11,7 @@ use std::path::Path;
 
 use futures::TryStreamExt;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute};
-use rtnetlink::packet_route::route::RouteAttribute;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::routes::{build_gateway_route, link_route, with_preferred_source};
@@ -79,6 +83,8 @@ impl Netlink {
         let container = Self::open_in(link.namespace)?;
         container.enable_link(LOOPBACK_INDEX, "lo").await?;
         let interface = container.link_index(CONTAINER_INTERFACE).await?;
+        // This comes before the container's end is set up, which is when the kernel would generate IPv6
+        // addresses.
         if !routes.iter().any(|route| route.source.is_ipv6()) {
             disable_ipv6_on_both_ends(link)?;
         }
@@ -102,10 +108,14 @@ impl Netlink {
             enable_ipv6(link.name)?;
         }
         netns::run_in_namespace(link.namespace, || {
-            let enabled = if has_ipv6 { enable_ipv6(CONTAINER_INTERFACE) } else { Ok(()) };
-            enabled.and_then(|()| set_sysctl(ROUTE_LOCALNET, "1")).map_err(std::io::Error::other)
+            if has_ipv6 {
+                enable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)?;
+            }
+            set_sysctl(ROUTE_LOCALNET, "1").map_err(std::io::Error::other)
         })?;
-        // Permanent neighbour entries on both ends: no ARP request is needed, and no reply can be forged.
+        // Each IPv4 address of the cluster has an IPv6 address that is derived from it. The container gets a
+        // route and a permanent neighbour entry for the gateway's IPv4 address and, if it uses IPv6, for the
+        // derived address. With permanent entries, no ARP request is needed, and no reply can be forged.
         for gateway in dual_stack_addresses(link.gateway, has_ipv6) {
             let mac_address = derive_mac_address(link.gateway);
             container.add_entry(Entry::Neighbour { link: interface, address: gateway, mac_address }).await?;
@@ -123,15 +133,9 @@ impl Netlink {
                 container.replace_route(route, "a route of the container").await?;
             }
             // Queries to the DNS server have the same source address as IPv4 connections to the outside.
-            if *destination == Cidr::default_route(link.gateway.into()) {
-                let dns_server = Cidr::host(DOCKER_DNS_ADDRESS.into());
-                let mut route = with_preferred_source(
-                    build_gateway_route(dns_server, link.gateway.into(), interface),
-                    *source,
-                );
-                // The local routing table contains a route for all loopback addresses. This route is more
-                // specific, so it takes precedence.
-                route.attributes.push(RouteAttribute::Table(libc::RT_TABLE_LOCAL.into()));
+            let is_ipv4_default_route = *destination == Cidr::default_route(link.gateway.into());
+            if is_ipv4_default_route {
+                let route = build_dns_route(link.gateway, interface, *source);
                 container.replace_route(route, "the route to the DNS server").await?;
             }
         }
@@ -215,8 +219,20 @@ impl Netlink {
     }
 }
 
-/// Spares the kernel from making up IPv6 addresses for a new link, and from sending several packets to check
-/// and announce them. A container that joins a network with IPv6 later gets it again.
+/// Builds the route that sends a container's queries to the node, although the DNS server has a loopback
+/// address.
+fn build_dns_route(gateway: Ipv4Addr, interface: u32, source: IpAddr) -> RouteMessage {
+    let dns_server = Cidr::host(DOCKER_DNS_ADDRESS.into());
+    let mut route = with_preferred_source(build_gateway_route(dns_server, gateway.into(), interface), source);
+    // The kernel consults the local routing table first, and finds a route for all loopback addresses there.
+    // So this route must be in the same table, where it takes precedence because it is more specific.
+    route.attributes.push(RouteAttribute::Table(libc::RT_TABLE_LOCAL.into()));
+    route
+}
+
+/// Turns IPv6 off on a new link, so that the kernel does not generate IPv6 addresses for it, and sends no
+/// packets to check and announce them. If the container later joins a network with IPv6,
+/// `add_container_routes` turns IPv6 on again.
 fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkError> {
     if !supports_ipv6() {
         return Ok(());

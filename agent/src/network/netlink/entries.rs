@@ -132,21 +132,27 @@ impl Netlink {
         let links = self.list_links().await?.into_iter().map(|link| (link.name.clone(), link)).collect();
         let addresses = self.list("addresses", || self.handle.address().get().execute()).await?;
         let mut entries: BTreeSet<Entry> = addresses.iter().filter_map(read_address).collect();
+        // `Unspec` lists the IPv4 and IPv6 neighbour entries. `Bridge` lists the forwarding entries.
         for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
             let request = || self.handle.neighbours().get().set_address_family(family).execute();
             entries.extend(self.list("neighbours", request).await?.iter().filter_map(read_neighbour));
         }
-        // A routing daemon may have added a million routes, which have other protocols. The kernel itself
-        // adds the route to the subnet of the bridge.
+        // A routing daemon may have added a million routes, so request only the routes with these protocols:
+        // `Static` for the routes that the agent adds, and `Kernel` for the route to the subnet of the
+        // bridge, which the kernel adds.
         let kinds = [
             (AddressFamily::Inet, RouteProtocol::Kernel),
             (AddressFamily::Inet, RouteProtocol::Static),
             (AddressFamily::Inet6, RouteProtocol::Static),
         ];
         let has_ipv6 = supports_ipv6();
-        for kind in kinds.into_iter().filter(|(family, _)| has_ipv6 || *family == AddressFamily::Inet) {
+        for (family, protocol) in kinds {
+            if family == AddressFamily::Inet6 && !has_ipv6 {
+                continue;
+            }
             let mut filter = RouteMessage::default();
-            (filter.header.address_family, filter.header.protocol) = kind;
+            filter.header.address_family = family;
+            filter.header.protocol = protocol;
             let routes = self.list("routes", || self.handle.route().get(filter.clone()).execute()).await?;
             entries.extend(routes.iter().filter_map(Route::from_message).map(Entry::Route));
         }
@@ -171,6 +177,8 @@ fn read_address(message: &AddressMessage) -> Option<Entry> {
     Some(Entry::Address { link, address: find_local_address(message)?, prefix_length })
 }
 
+/// Converts a forwarding entry or a permanent neighbour entry. Returns `None` for neighbour entries that the
+/// kernel has learned, and for entries that lack an IP address or a hardware address.
 fn read_neighbour(message: &NeighbourMessage) -> Option<Entry> {
     let mut address = None;
     let mut mac_address = None;

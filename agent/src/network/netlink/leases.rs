@@ -1,5 +1,8 @@
-//! Netlink operations for the floating address: finds the machine's addresses and links, and adds an address
-//! with a lifetime, which the kernel removes unless it is renewed.
+//! Netlink operations for the floating address, an IPv4 address that one node at a time holds, and that
+//! another node takes over if that node fails.
+//!
+//! They find the machine's addresses and links, and add an address with a lifetime, which the kernel removes
+//! unless it is renewed.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -38,8 +41,8 @@ impl Netlink {
         }))
     }
 
-    /// Adds a single address for some seconds, or renews it. Without a subnet, it is never the source of the
-    /// machine's own connections.
+    /// Adds an address to a link for some seconds, or renews it. The address is added as a /32, without a
+    /// subnet, so the kernel never chooses it as the source of the machine's own connections.
     pub(in crate::network) async fn lease_address(
         &self,
         link: u32,
@@ -51,6 +54,7 @@ impl Netlink {
         lifetime.ifa_valid = seconds;
         let mut add = self.handle.address().add(link, address.into(), 32).replace();
         let attributes = &mut add.message_mut().attributes;
+        // The library adds a broadcast address, but an address without a subnet has none.
         attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
         attributes.push(AddressAttribute::CacheInfo(lifetime));
         add.execute().await.map_err(failed(format!("add address {address}")))

@@ -37,10 +37,15 @@ impl Netlink {
         let mut own_links = BTreeSet::new();
         let mut other_links = BTreeSet::new();
         for link in links {
-            let has_own_name = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::IfName(name) if is_own_link(name));
-            let set =
-                if link.attributes.iter().any(has_own_name) { &mut own_links } else { &mut other_links };
-            set.insert(link.header.index);
+            let has_own_name = link.attributes.iter().any(|attribute| match attribute {
+                LinkAttribute::IfName(name) => is_own_link(name),
+                _ => false,
+            });
+            if has_own_name {
+                own_links.insert(link.header.index);
+            } else {
+                other_links.insert(link.header.index);
+            }
         }
         let convert = |route: &RouteMessage| {
             let mut is_own = false;
@@ -48,12 +53,14 @@ impl Netlink {
             for attribute in &route.attributes {
                 match attribute {
                     RouteAttribute::Oif(link) if own_links.contains(link) => is_own = true,
-                    // The link was deleted meanwhile, and its routes with it.
+                    // The link is in neither set, so it was deleted between the two lists, and this route
+                    // with it.
                     RouteAttribute::Oif(link) if !other_links.contains(link) => return None,
                     RouteAttribute::Priority(metric) => has_metric = *metric != 0,
                     _ => {}
                 }
             }
+            // The agent adds its routes to the main table, with metric 0.
             let is_replaceable = route.header.table == RouteHeader::RT_TABLE_MAIN && !has_metric;
             Some(MachineRoute { subnet: find_route_subnet(route)?, is_own, is_replaceable })
         };

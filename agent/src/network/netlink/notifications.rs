@@ -78,14 +78,17 @@ impl Notifications {
     pub(in crate::network) fn open() -> io::Result<Self> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
+        // In the mask, bit 0 stands for group 1.
         let groups = GROUPS.iter().fold(0, |mask, group| mask | (1 << (group - 1)));
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
         // SAFETY: `OwnedFd` owns its descriptor and never changes it.
         Ok(Notifications(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?))
     }
 
-    /// Drops the notifications that have arrived.
+    /// Drops the notifications that have arrived, without waiting for more.
     pub(in crate::network) fn discard(&self) {
+        // Reading one byte of a datagram drops the rest. `ENOBUFS` only reports that notifications were lost,
+        // and more may follow it.
         while matches!(recv(self.0.as_raw_fd(), &mut [0], MsgFlags::empty()), Ok(_) | Err(Errno::ENOBUFS)) {}
     }
 
@@ -96,6 +99,8 @@ impl Notifications {
             let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?);
             match self.0.async_io(Interest::READABLE, receive).await {
                 Ok(length) if !filter.is_relevant(&buffer[..length]) => {}
+                // The notification is relevant, or an error such as `ENOBUFS` means that one may have been
+                // lost.
                 _ => return,
             }
         }

@@ -26,13 +26,13 @@ use crate::network::sysctl::supports_ipv6;
 const FIRST_TABLE: u32 = 0x5748_0000;
 /// Packet mark of replies, "W" in ASCII. The position of a node is added to it.
 pub(in crate::network) const REPLY_MARK: u32 = 0x5700_0000;
-/// Bits of a packet mark that the rules compare. Tailscale uses bits 16 to 23.
+/// Bits of a packet mark that the rules compare. Bits 16 to 23 are left out, because Tailscale uses them.
 const REPLY_MASK: u32 = 0xff00_ffff;
 /// Bits of a packet mark that the `Skip` rule tests. They are all 0 in nearly every packet that is not a
 /// reply.
 const SKIP_MASK: u32 = 0xff00_0000;
-/// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their
-/// peers, such as the rules of Tailscale, which begin at 5210.
+/// Priority of the rules for replies. It is low, so that they come before the rules with which VPNs capture
+/// all packets to their peers. Tailscale's rules, for example, begin at 5210.
 const PRIORITY: u32 = 748;
 
 /// Routing rule for IPv4 or IPv6.
@@ -89,7 +89,7 @@ impl ReplyRule {
         rule.header.family = if self.ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
         (rule.header.action, rule.attributes) = match self.kind {
             RuleKind::End => (RuleAction::Nop, Vec::new()),
-            // Without a mark, the masked bits must be 0.
+            // A rule with a mask but no `FwMark` matches the packets whose masked bits are all 0.
             RuleKind::Skip => (RuleAction::Goto, vec![FwMask(SKIP_MASK), Goto(PRIORITY + 1)]),
             RuleKind::Node(position) => {
                 let mark = REPLY_MARK + u32::from(position);
@@ -144,7 +144,8 @@ impl Netlink {
         add.execute().await.or_else(|error| if has_errno(&error, libc::EEXIST) { Ok(()) } else { Err(error) })
     }
 
-    /// Removes a rule. The route in the table of a node is deleted with the VXLAN device, or replaced.
+    /// Removes a rule. The route in the node's routing table stays until the VXLAN device is deleted, or
+    /// until another route replaces it.
     pub(in crate::network) async fn remove_rule(&self, rule: ReplyRule) -> Result<(), NetworkError> {
         ignore_missing(
             self.handle.rule().del(rule.build_message()).execute().await,

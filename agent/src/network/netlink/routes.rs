@@ -76,11 +76,13 @@ impl fmt::Display for Route {
 
 /// Returns the table and the destination of a route.
 pub(super) fn find_route_destination(route: &RouteMessage) -> Option<(u32, Cidr)> {
+    // A default route has no `Destination` attribute.
     let mut address = match route.header.address_family {
         AddressFamily::Inet => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         AddressFamily::Inet6 => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         _ => return None,
     };
+    // The header has only 8 bits for the table, so the `Table` attribute takes precedence.
     let mut table = u32::from(route.header.table);
     for attribute in &route.attributes {
         match attribute {

@@ -1,4 +1,8 @@
 //! Tunnels to other nodes: VXLAN devices and the kernel's WireGuard device.
+//!
+//! Each node has its own subnet of a network. The first address of that subnet belongs to the node itself,
+//! and is the gateway in the other nodes' routes to the subnet. Each IPv4 address has an IPv6 address that is
+//! derived from it; `both_addresses` yields the two.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -46,7 +50,8 @@ pub(in crate::network) struct Vxlan<'a> {
 pub(in crate::network) enum KernelWireguard {
     Created,
     Existing,
-    /// The kernel has no WireGuard, or its WireGuard cannot do the work.
+    /// The kernel has no WireGuard, or the node needs a feature that only the agent's userspace WireGuard
+    /// process has.
     Unavailable,
 }
 
@@ -92,6 +97,7 @@ impl Netlink {
         for gateway in both_addresses(peer_subnet.network_address()) {
             let range = Cidr::of_subnet(peer_subnet, gateway);
             self.delete_route(build_gateway_route(range, gateway, device_index), range).await?;
+            // An IPv6 gateway also has a host route of its own.
             if gateway.is_ipv6() {
                 self.remove_route(Cidr::host(gateway)).await?;
             }
@@ -113,8 +119,8 @@ impl Netlink {
         ignore_missing(removed, &format!("remove the tunnel endpoint {endpoint}"))
     }
 
-    /// Removes the route to an address of another node's container that is not in `peer_subnet`, the node's
-    /// subnet.
+    /// Removes the route to a fixed address: the address of another node's container that lies outside of
+    /// `peer_subnet`, that node's subnet.
     pub(in crate::network) async fn remove_address_route(
         &self,
         device_index: u32,
@@ -146,7 +152,9 @@ impl Netlink {
             // A device of another kind belongs to the userspace WireGuard process on nodes whose kernel has
             // no WireGuard. This function is only called if that process doesn't respond. Deleting its device
             // makes the process exit.
-            Ok(_) => drop(self.delete_link(name).await?),
+            Ok(_) => {
+                self.delete_link(name).await?;
+            }
             Err(error) if has_errno(&error, libc::ENODEV) => {}
             Err(error) => return Err(failed(format!("find link {name}"))(error)),
         }
@@ -179,8 +187,9 @@ pub(in crate::network) fn list_wireguard_entries(
 ) -> Vec<Entry> {
     let route =
         Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
-    // Nothing is sent to the key addresses. But a reverse path filter, as firewalld has by default, drops
-    // packets from an address to which no route leads back.
+    // With the kernel's WireGuard, a node sends from an address that is derived from its current key. Nothing
+    // is sent to these key addresses. They still need a route, because a reverse path filter, as firewalld
+    // has by default, drops packets from an address to which no route leads back.
     let reverse_route = Route::on_link(wireguard::key_addresses(), link);
     let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
     addresses.into_iter().chain([route, reverse_route].map(Entry::Route)).collect()

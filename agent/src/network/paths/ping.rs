@@ -34,7 +34,8 @@ const IP_HEADER: u32 = 20;
 const UDP_HEADER: u32 = 8;
 const ECHO_REQUEST: u8 = 8;
 const ECHO_REPLY: u8 = 0;
-/// Identifier of the requests. Their sequence number is their size.
+/// Identifier of the requests. The sequence number of a request is its size, so a reply tells which size got
+/// through.
 const IDENTIFIER: [u8; 2] = *b"wh";
 
 /// Returns the fault of a path, if it has one. A working path costs one request and one refused connection.
@@ -44,19 +45,20 @@ const IDENTIFIER: [u8; 2] = *b"wh";
 pub(in crate::network) async fn check_path(target: ProbeTarget) -> io::Result<Option<PathFault>> {
     let discovery_socket = start_mtu_discovery(&target);
     let socket = open_socket()?;
-    let (size, forwards) =
+    let (answered_size, is_forwarding) =
         tokio::join!(find_largest_size(&socket, &target), is_forwarded(target.unused_address));
-    let forwards = forwards?;
-    let size = match size {
-        Some(size) if forwards => size,
-        _ => return Ok(Some(PathFault::Broken)),
-    };
+    if !is_forwarding? {
+        return Ok(Some(PathFault::Broken));
+    }
+    let Some(answered_size) = answered_size else { return Ok(Some(PathFault::Broken)) };
     // Routers fragment tunnel packets that are too large, so the pings do not reveal a smaller MTU between
     // the nodes. Fragments are costly, and some firewalls drop them, so the discovered MTU also limits the
-    // size.
+    // size. If it is 100 bytes below the MTU of this node's link, the containers' packets must be 100 bytes
+    // smaller too.
     let route_mtu = discovery_socket.and_then(|socket| u32::try_from(getsockopt(&socket, IpMtu).ok()?).ok());
-    let excess = route_mtu.map_or(0, |mtu| target.link_mtu.saturating_sub(mtu));
-    let size = size.min(target.max_size.saturating_sub(excess)).max(MIN_SIZE);
+    let shortfall = route_mtu.map_or(0, |mtu| target.link_mtu.saturating_sub(mtu));
+    let unfragmented_size = target.max_size.saturating_sub(shortfall);
+    let size = answered_size.min(unfragmented_size).max(MIN_SIZE);
     Ok((size < target.max_size).then_some(PathFault::Narrow(size)))
 }
 
@@ -72,8 +74,9 @@ fn start_mtu_discovery(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
     Some(socket)
 }
 
-/// Opens a socket for ICMP whose packets are neither split nor limited by the MTU of a route, so that it
-/// notices a repair.
+/// Opens a socket for ICMP whose packets are neither fragmented nor limited by the MTU of a route. The agent
+/// lowers the MTU of the route on a narrow path, and the check must still notice when larger packets get
+/// through again.
 fn open_socket() -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
@@ -92,45 +95,56 @@ fn open_socket() -> io::Result<UdpSocket> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }
-    // A raw socket sends and receives datagrams with the same calls.
+    // Tokio has no type for raw sockets. `UdpSocket` serves, because both kinds of sockets send and receive
+    // with the same system calls.
     UdpSocket::from_std(raw.into())
 }
 
-/// Returns the size of the largest request that gets a reply.
+/// Returns the size of the largest request that gets a reply, or `None` if a step of the search gets no reply
+/// at all.
 async fn find_largest_size(socket: &UdpSocket, target: &ProbeTarget) -> Option<u32> {
-    // The socket then gets no packets of other machines. Without a route this fails, and so would every
-    // request.
+    // A connected socket gets no packets from other machines. Connecting fails if there is no route, and then
+    // every request would fail as well.
     socket.connect((target.address, 0)).await.ok()?;
     let max = target.max_size;
     if ping_once(socket, &[max].into()).await == Some(max) {
         return Some(max);
     }
     let mut sizes = BTreeSet::from([MIN_SIZE.min(max), max]);
-    // These two confirm the previous result in one step.
+    // If the previous result still holds, `size` gets a reply and `size + 1` does not, so the search ends
+    // after one step.
     if let Some(PathFault::Narrow(size)) = target.fault {
         sizes.extend([size.min(max), max.min(size + 1)]);
     }
     loop {
-        let fits = ping(socket, &sizes).await?;
-        let exceeds = sizes.range(fits + 1..).next().copied().unwrap_or(fits + 1);
-        if exceeds == fits + 1 {
-            return Some(fits);
+        let largest_answered = ping(socket, &sizes).await?;
+        // There is no larger size if `max` itself got a reply.
+        let Some(&smallest_unanswered) = sizes.range(largest_answered + 1..).next() else {
+            return Some(largest_answered);
+        };
+        let gap = smallest_unanswered - largest_answered;
+        if gap == 1 {
+            return Some(largest_answered);
         }
-        // `fits` and `max` stay among the sizes, so that lost packets do not look like a small MTU.
-        let steps = (0..=SIZES_PER_STEP).map(|step| fits + (exceeds - fits) * step / SIZES_PER_STEP);
+        // Spread the next sizes evenly over the gap, including both of its ends. `max` is tried again too, so
+        // that lost packets do not look like a small MTU.
+        let steps = (0..=SIZES_PER_STEP).map(|step| largest_answered + gap * step / SIZES_PER_STEP);
         sizes = steps.chain([max]).collect();
     }
 }
 
-/// Sends requests of these sizes until the result is clear. Returns the largest size that got a reply.
+/// Sends requests of these sizes repeatedly, and returns the largest size that got a reply. It stops when the
+/// largest of all sizes gets a reply, when `ATTEMPTS_PER_SIZE` attempts have got replies, or after `ATTEMPTS`
+/// attempts.
 async fn ping(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
     let mut largest = None;
-    let mut answered = 0;
+    let mut answered_attempts = 0;
     for _ in 0..ATTEMPTS {
-        let found = ping_once(socket, sizes).await;
-        largest = largest.max(found);
-        answered += u32::from(found.is_some());
-        if largest.as_ref() == sizes.last() || answered == ATTEMPTS_PER_SIZE {
+        if let Some(size) = ping_once(socket, sizes).await {
+            largest = Some(size.max(largest.unwrap_or(0)));
+            answered_attempts += 1;
+        }
+        if largest.as_ref() == sizes.last() || answered_attempts == ATTEMPTS_PER_SIZE {
             break;
         }
     }
@@ -145,19 +159,27 @@ async fn ping_once(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
     }
     let deadline = Instant::now() + INTERVAL;
     let mut largest = None;
+    // Enough for the longest IP header (60 bytes) and the ICMP header (8 bytes). The rest of a reply is cut
+    // off.
     let mut packet = [0; 68];
     while largest.as_ref() != sizes.last()
         && let Ok(received) = timeout_at(deadline, socket.recv(&mut packet)).await
     {
-        // An error is a router's report about a request.
-        let size = received.ok().and_then(|length| read_reply(packet.get(..length)?));
-        largest = largest.max(size.filter(|size| sizes.contains(size)));
+        // An error means that a router has rejected one of the requests. The others may still get replies.
+        let Ok(length) = received else { continue };
+        // Late replies to an earlier step can have other sizes.
+        if let Some(size) = packet.get(..length).and_then(read_reply)
+            && sizes.contains(&size)
+        {
+            largest = Some(size.max(largest.unwrap_or(0)));
+        }
     }
     largest
 }
 
 /// Builds a request whose IP packet has this size.
 fn build_request(size: u32) -> Vec<u8> {
+    // The 16-bit words of the ICMP header without the checksum: type and code, identifier, sequence number.
     let header = [u16::from(ECHO_REQUEST) << 8, u16::from_be_bytes(IDENTIFIER), size as u16];
     // The rest consists of zeros, which add nothing to the checksum (RFC 1071).
     let sum: u32 = header.iter().map(|word| u32::from(*word)).sum();
@@ -169,10 +191,12 @@ fn build_request(size: u32) -> Vec<u8> {
 
 /// Returns the size of the request that an IP packet answers, if it answers one.
 fn read_reply(packet: &[u8]) -> Option<u32> {
+    // The low four bits of the first byte are the length of the IP header, in words of four bytes.
     let header_length = usize::from(packet.first()? & 0x0f) * 4;
     match *packet.get(header_length..)?.first_chunk()? {
-        [ECHO_REPLY, _, _, _, a, b, high, low] if [a, b] == IDENTIFIER => {
-            Some(u16::from_be_bytes([high, low]).into())
+        // Type, code, checksum (2 bytes), identifier (2 bytes), sequence number (2 bytes).
+        [ECHO_REPLY, _, _, _, id_high, id_low, size_high, size_low] if [id_high, id_low] == IDENTIFIER => {
+            Some(u16::from_be_bytes([size_high, size_low]).into())
         }
         _ => None,
     }

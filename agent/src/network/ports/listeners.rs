@@ -11,12 +11,13 @@ use wharf_cluster::model::Protocol;
 
 use super::{DNS_PORT, NodePort, OWN_DNS_PORT, protocol_name};
 
-/// State of a TCP socket that listens, and of a UDP socket without a peer (`TCP_LISTEN` and `TCP_CLOSE`).
+/// State of a TCP socket that listens (`TCP_LISTEN`).
 const LISTENING: &str = "0A";
+/// State of a UDP socket without a peer (`TCP_CLOSE`).
 const UNCONNECTED: &str = "07";
 
-/// Returns the ports whose programs would lose connections if the port was published. The node's DNS server
-/// is at `gateway`.
+/// Returns the ports on which a process listens that would lose connections if the port was published.
+/// `gateway` is the address of the node's DNS server, whose sockets are ignored.
 pub(in crate::network) fn list_listening_ports(gateway: Ipv4Addr) -> BTreeSet<NodePort> {
     let mut ports = BTreeSet::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -31,26 +32,38 @@ pub(in crate::network) fn list_listening_ports(gateway: Ipv4Addr) -> BTreeSet<No
     ports
 }
 
+/// Returns the listening ports in a table such as `/proc/net/tcp`, as far as publishing them would redirect
+/// their traffic. A table looks like this:
+///
+/// ```text
+/// sl  local_address rem_address   st ...
+///  0: 0100007F:0016 00000000:0000 0A ...
+/// ```
 fn read_table(
     lines: impl Iterator<Item = String>,
     protocol: Protocol,
     gateway: Ipv4Addr,
 ) -> impl Iterator<Item = u16> {
     let is_tcp = protocol == Protocol::Tcp;
+    let listening_state = if is_tcp { LISTENING } else { UNCONNECTED };
     let sockets = lines.skip(1).filter_map(move |line| {
         let mut fields = line.split_whitespace();
-        let address = parse_address(fields.nth(1)?)?;
-        let state = fields.nth(1)?;
-        Some((address, state == if is_tcp { LISTENING } else { UNCONNECTED }))
+        let _number = fields.next()?;
+        let local_address = parse_address(fields.next()?)?;
+        let _remote_address = fields.next()?;
+        let is_listening = fields.next()? == listening_state;
+        Some((local_address, is_listening))
     });
     sockets
-        // The kernel lists listening TCP sockets first. The connections after them can be very many.
-        .take_while(move |(_, is_waiting)| *is_waiting || !is_tcp)
-        .filter(move |(address, is_waiting)| *is_waiting && is_redirected(*address, gateway))
+        // The kernel lists listening TCP sockets first, so stop at the first connection. There can be very
+        // many.
+        .take_while(move |(_, is_listening)| *is_listening || !is_tcp)
+        .filter(move |(address, is_listening)| *is_listening && is_redirected(*address, gateway))
         .map(|(address, _)| address.port())
 }
 
-/// Parses `0100007F:0016`: the address in words of 32 bits in the machine's byte order, and the port.
+/// Parses an address and a port in hexadecimal. The address consists of 32-bit words in the machine's byte
+/// order, so `0100007F:0016` is 127.0.0.1:22 on a little-endian machine.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::new();

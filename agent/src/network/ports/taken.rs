@@ -10,7 +10,7 @@ use super::NodePort;
 /// Longest grace period. An SSH server, for example, must get its port back after a restart.
 pub(crate) const MAX_ABSENCE: Duration = Duration::from_secs(60);
 
-/// Ports that programs of the node keep.
+/// Ports that the node leaves to other processes.
 #[derive(Debug, Default)]
 pub(super) struct TakenPorts(BTreeMap<NodePort, Listener>);
 
@@ -22,21 +22,27 @@ struct Listener {
 }
 
 impl TakenPorts {
-    /// Continues with the ports of an earlier agent process. After a start of the machine, their programs may
-    /// not run yet.
+    /// Continues with the ports of an earlier agent process. They get the longest grace period, because their
+    /// processes may not run yet after a start of the machine.
     pub(super) fn restore(ports: &BTreeSet<NodePort>, now: Instant) -> Self {
         TakenPorts(ports.iter().map(|port| (*port, Listener { since: None, last_seen: now })).collect())
     }
 
-    /// Records whether a process listens on a port, and returns whether the port is taken. The grace period
-    /// is as long as the process was seen listening, up to `MAX_ABSENCE`. So a container that is just being
-    /// replaced delays its successor only briefly.
+    /// Records whether a process listens on a port, and returns whether the port is taken.
+    ///
+    /// The grace period is as long as the process was seen listening, up to `MAX_ABSENCE`. So a listener that
+    /// was seen only briefly, such as a container that is just being replaced, delays the publishing only
+    /// briefly.
     pub(super) fn observe(&mut self, port: NodePort, is_listening: bool, now: Instant) -> bool {
         if is_listening {
-            self.0.entry(port).or_insert(Listener { since: Some(now), last_seen: now }).last_seen = now;
+            let listener = self.0.entry(port).or_insert(Listener { since: Some(now), last_seen: now });
+            listener.last_seen = now;
         } else if let Some(Listener { since, last_seen }) = self.0.get(&port) {
-            let allowed = since.map_or(MAX_ABSENCE, |since| last_seen.duration_since(since).min(MAX_ABSENCE));
-            if now.duration_since(*last_seen) >= allowed {
+            let grace_period = match since {
+                Some(since) => last_seen.duration_since(*since).min(MAX_ABSENCE),
+                None => MAX_ABSENCE,
+            };
+            if now.duration_since(*last_seen) >= grace_period {
                 self.0.remove(&port);
             }
         }

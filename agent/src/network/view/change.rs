@@ -1,6 +1,7 @@
-//! Differences between two views. Copies of a view share their unchanged entries, so the cost of a comparison
-//! is proportional to the number of differences. Each consumer keeps the last view that it has seen, and asks
-//! for the changes since then.
+//! Differences between two views. A view is this node's copy of the cluster's networks, services and tasks.
+//!
+//! Copies of a view share their unchanged entries, so the cost of a comparison is proportional to the number
+//! of differences. Each consumer keeps the last view that it has seen, and asks for the changes since then.
 
 use std::collections::BTreeSet;
 
@@ -49,8 +50,11 @@ impl ViewChange {
             return None;
         }
         let mut peers = Vec::new();
+        // Both maps have the same keys, so `zip` pairs the two versions of each network.
         for ((vni, before), after) in old.networks.iter().zip(networks.values()) {
-            if (NodeNetwork { peers: after.peers.clone(), ..before.clone() }) != *after {
+            let differs_only_in_peers =
+                NodeNetwork { peers: after.peers.clone(), ..before.clone() } == *after;
+            if !differs_only_in_peers {
                 return None;
             }
             let changed = list_changes(&before.peers, &after.peers);
