@@ -84,9 +84,11 @@ pub struct RouterOptions {
     pub node_address: Option<Ipv4Addr>,
     /// MTU for packets to other nodes; by default the MTU of the link that has the node's address.
     pub mtu: Option<u32>,
-    /// Set if the agent has a network namespace of its own, without the programs of the machine.
+    /// Set if the agent has a network namespace of its own, in which it does not see the sockets of the
+    /// machine's other processes.
     pub is_rootless: bool,
-    /// File that remembers the ports which programs of the node keep, also across a restart of the machine.
+    /// File that remembers the *taken ports*, also across a restart of the machine. These are ports that
+    /// every node should publish, but on which another process of this node listens.
     pub taken_ports_file: Option<PathBuf>,
     /// Ports of the node that its containers must not reach.
     pub guarded_ports: Vec<u16>,
@@ -106,28 +108,28 @@ pub struct Router {
     has_ipv6: AtomicBool,
     /// Detects changes that other programs make to the node's networks.
     kernel_watch: KernelWatch,
-    /// Repairs that have failed.
+    /// Repairs of the kernel's configuration that have failed.
     damage: Damage,
     node: Option<NodeId>,
     /// Address and MTU that the tunnels use.
     underlay: Mutex<Underlay>,
     /// Set if the MTU for packets to other nodes does not follow the MTU of a link.
     has_fixed_mtu: bool,
-    /// Ports that programs of the node keep, as they were last reported and stored.
+    /// Published ports that this node leaves to other processes, as they were last reported and stored.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
     taken_ports_file: Option<PathBuf>,
     netlink: Netlink,
     /// Encryption of traffic to other nodes. `None` if the node has no known address.
     encryption: Option<Encryption>,
-    /// Nodes that are in encrypted networks but have reported no key, with the number of checks that found
-    /// none.
+    /// Nodes that are in encrypted networks but have reported no key, each with the number of checks in a row
+    /// that found no key.
     missing_keys: Mutex<BTreeMap<NodeId, u8>>,
     namespaces: NetworkNamespaces,
     attachment_store: AttachmentStore,
     /// The agent's own rules.
     packet_filter: PacketFilter,
-    /// Packet filters of other programs, which may drop packets of containers. The agent makes them accept
-    /// these.
+    /// Packet filters of other programs. They may drop the packets of containers, so the agent adds rules
+    /// that accept these packets.
     firewalls: Firewalls,
     cni: CniRunner,
     conntrack: Arc<ConntrackCleaner>,
@@ -136,8 +138,8 @@ pub struct Router {
     released: Notify,
     /// Networks of the cluster as they are configured in the kernel.
     configured_networks: tokio::sync::Mutex<NetworkConfigs>,
-    /// View that `configured_networks` matches; `None` after a failure. It changes only while these are
-    /// locked.
+    /// View that `configured_networks` matches, or `None` after a failure. It changes only while
+    /// `configured_networks` is locked.
     configured_view: Mutex<Option<ClusterView>>,
     /// Data that names are resolved from.
     dns_data: watch::Sender<Arc<DnsData>>,
@@ -151,7 +153,7 @@ pub struct Router {
     _reservation: UnixDatagram,
 }
 
-/// Longest time for which a change waits until UDP clients use the current targets.
+/// Longest wait for the deletion of outdated conntrack entries, which still lead clients to former targets.
 const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Prefix of the names of the links to containers, which is followed by the id of the task. A task id has at
 /// most 13 characters, so both fit into a link name.
@@ -167,8 +169,8 @@ impl Router {
         let reservation = reserve_bridge(&options.name).await?;
         let namespaces = NetworkNamespaces::open(&options.run_dir.join("netns"))?;
         let attachment_store = AttachmentStore::open(&options.run_dir.join("network"))?;
-        let netlink =
-            Netlink::open().map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
+        let socket_error = || NetworkError::io("open a netlink socket for", &options.run_dir);
+        let netlink = Netlink::open().map_err(socket_error())?;
         let name = options.name;
 
         // Load the tasks of the previous agent process, and set up the bridge.
@@ -176,15 +178,8 @@ impl Router {
         // Drops tasks whose namespace is gone, such as one that a killed agent process was detaching.
         // `remove_leftovers` removes their records.
         attached.retain(|_, attached| is_network_namespace(&attached.netns));
-        let (subnet, is_changed) = choose_subnet(&netlink, &name, options.subnet, &attached).await?;
-        if is_changed {
-            netlink.delete_link(&name).await?;
-        }
-        netlink.add_bridge(&name, subnet).await?;
-        [Sysctl::forward_ipv4(), Sysctl::route_localnet(&name)].iter().try_for_each(Sysctl::set)?;
-        let kernel_watch = KernelWatch::open(&attached).await;
-        let kernel_watch =
-            kernel_watch.map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
+        let subnet = set_up_bridge(&netlink, &name, options.subnet, &attached).await?;
+        let kernel_watch = KernelWatch::open(&attached).await.map_err(socket_error())?;
         let dns_port = dns_supervisor::choose_port(&options.run_dir, &name, subnet.gateway()).await;
         let bridge = BridgeConfig {
             group: link_group(&name),
@@ -205,32 +200,33 @@ impl Router {
         let view = ClusterView { taken_ports: taken_ports.clone(), ..view_file.load() };
         let mut state = State::new(subnet, attached, view, options.is_rootless);
         let mtu = find_underlay_mtu(&netlink, options.mtu, options.node_address).await?;
-        let failed = || NetworkError::io("open a netlink socket for", &options.run_dir);
-        let nftables = Arc::new(Nftables::open(&bridge.name).map_err(failed())?);
-        let conntrack = Arc::new(ConntrackCleaner::open().map_err(failed())?);
-        let inputs = state.collect_inputs(options.node);
-        let keys = options.run_dir.join("wireguard");
-        let encryption = options.node_address.and(options.node).map(|node| {
-            Encryption::new(EncryptionOptions {
+        let nftables = Arc::new(Nftables::open(&bridge.name).map_err(socket_error())?);
+        let conntrack = Arc::new(ConntrackCleaner::open().map_err(socket_error())?);
+        let filter_inputs = state.collect_inputs(options.node);
+        let key_directory = options.run_dir.join("wireguard");
+        let encryption = match (options.node_address, options.node) {
+            (Some(_), Some(node)) => Some(Encryption::new(EncryptionOptions {
                 program: options.program.clone(),
-                directory: keys.clone(),
+                directory: key_directory,
                 tunnel_address: derive_tunnel_address(node),
                 key_lifetime: options.key_lifetime.unwrap_or(KEY_LIFETIME),
-            })
-        });
-        if encryption.is_none() {
-            // A previous agent process may have left its encryption process running. This process may have no
-            // address because it was only started to remove the node's networks.
-            encryption::stop(&netlink, &keys).await?;
-        }
-        // If this node has no ingress network, any legacy routing rules belong to another agent of the
-        // machine.
+            })),
+            // The address or the id is missing, for example because this process was only started to remove
+            // the node's networks. A previous agent process may have left its encryption process running.
+            _ => {
+                encryption::stop(&netlink, &key_directory).await?;
+                None
+            }
+        };
+        // Older agents added other routing rules for the ingress network, which carries connections to
+        // published ports. Add the current rules now, and remove the old ones once the packet filter is
+        // written. If this node has no ingress network, any old rules belong to another agent of the machine.
         let legacy_rules = match state.view().find_network(INGRESS_NETWORK) {
             Some(_) => netlink.migrate_legacy_rules().await?,
             None => LegacyRules::default(),
         };
         let router = Router {
-            packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), inputs).await?,
+            packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), filter_inputs).await?,
             dns_data: watch::Sender::new(Arc::new(state.dns_data())),
             dns_server: OnceLock::new(),
             program: options.program,
@@ -280,7 +276,8 @@ impl Router {
 
     /// Starts the DNS server for the node's containers, in a process that outlives the agent, and returns its
     /// address. External names are forwarded to the name servers in the file `upstream`. If the process
-    /// cannot be started, the node is troubled until [`Router::run_maintenance`] succeeds in starting it.
+    /// cannot be started, the node has the state `troubled` and gets no new tasks, until
+    /// [`Router::run_maintenance`] succeeds in starting it.
     pub async fn start_dns_server(&self, upstream: PathBuf) -> IpAddr {
         let address = IpAddr::V4(self.gateway());
         let options = dns_supervisor::DnsServerOptions {
@@ -305,18 +302,11 @@ impl Router {
     /// # Errors
     /// If the kernel refuses to list them.
     pub async fn source_addresses(&self) -> Result<BTreeSet<IpAddr>, NetworkError> {
-        self.netlink
-            // Links of the agent, and Docker's bridges: no connection to another machine has the address of
-            // such a link.
-            .source_addresses(&[
-                &self.bridge.name,
-                "vx",
-                LINK_PREFIX,
-                wireguard::WIREGUARD_DEVICE,
-                "docker0",
-                "br-",
-            ])
-            .await
+        // Exclude the agent's links ("vx" is the prefix of its tunnels) and Docker's bridges. No connection
+        // to another machine has the address of such a link.
+        let excluded_prefixes: [&str; 6] =
+            [&self.bridge.name, "vx", LINK_PREFIX, wireguard::WIREGUARD_DEVICE, "docker0", "br-"];
+        self.netlink.source_addresses(&excluded_prefixes).await
     }
 
     /// Removes the node's networks, the DNS server and all packet filter rules. No task may be attached any
@@ -333,6 +323,8 @@ impl Router {
             encryption.stop(&self.netlink).await?;
         }
         self.packet_filter.delete_table().await?;
+        // Removes the separate table with which a damaged node makes other nodes avoid it
+        // (`router/damage.rs`).
         self.set_fence(false).await?;
         self.firewalls.remove().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
         self.netlink.delete_link(&self.bridge.name).await?;
@@ -370,8 +362,10 @@ impl Router {
     /// Deletes the conntrack entries that lead to `stopped` tasks, or from published UDP ports to former
     /// targets.
     ///
-    /// Waits for the deletion, because a task is stopped as soon as all nodes have confirmed that they no
-    /// longer use it. It also waits for the deletions of other callers, because the start or end of a local
+    /// Waits up to `CONNTRACK_TIMEOUT` for the deletion. A task is stopped as soon as all nodes have
+    /// confirmed that they no longer use it, so this node must not confirm an update earlier.
+    ///
+    /// The wait includes the deletions that other callers have requested, because the start or end of a local
     /// task may have applied the new targets first.
     async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: StoppedTasks) {
         self.conntrack.add_changes(changed_targets, stopped);
@@ -480,47 +474,78 @@ impl Network for Router {
     }
 }
 
-/// Chooses the subnet of the bridge: the requested, the current or a free one. Also returns whether the
-/// bridge must be created again.
+/// Creates or updates the bridge, and turns on forwarding. Returns the bridge's subnet.
+async fn set_up_bridge(
+    netlink: &Netlink,
+    name: &str,
+    requested: Option<Subnet>,
+    attached: &BTreeMap<TaskId, Attachment>,
+) -> Result<Subnet, NetworkError> {
+    let SubnetChoice { subnet, replaces_current } = choose_subnet(netlink, name, requested, attached).await?;
+    if replaces_current {
+        netlink.delete_link(name).await?;
+    }
+    netlink.add_bridge(name, subnet).await?;
+    Sysctl::forward_ipv4().set()?;
+    Sysctl::route_localnet(name).set()?;
+    Ok(subnet)
+}
+
+/// Subnet that the bridge should have.
+struct SubnetChoice {
+    subnet: Subnet,
+    /// Set if the bridge exists with another subnet, and must be created again.
+    replaces_current: bool,
+}
+
+/// Chooses the subnet of the bridge: the requested, the current or a free one. The current subnet stays as
+/// long as tasks are attached.
 async fn choose_subnet(
     netlink: &Netlink,
     name: &str,
     requested: Option<Subnet>,
     attached: &BTreeMap<TaskId, Attachment>,
-) -> Result<(Subnet, bool), NetworkError> {
+) -> Result<SubnetChoice, NetworkError> {
     let current = match netlink.find_link(name).await? {
-        // Addresses with a prefix of 32 bits are the node's addresses in networks of the cluster.
+        // Skip addresses with a prefix of 32 bits. They are the node's addresses in networks of the cluster.
         Some(index) => netlink.subnets(index).await?.into_iter().find(|subnet| subnet.prefix() < 32),
         None => None,
     };
-    Ok(match (requested, current) {
-        // Another subnet was requested, and no task uses the current one.
-        (Some(requested), Some(current)) if requested != current && attached.is_empty() => (requested, true),
+    let subnet = match (requested, current) {
         (Some(requested), Some(current)) if requested != current => {
+            if attached.is_empty() {
+                return Ok(SubnetChoice { subnet: requested, replaces_current: true });
+            }
             tracing::warn!(
                 %requested, %current,
                 "containers use the bridge's current subnet: keeping it instead of the requested one"
             );
-            (current, false)
+            current
         }
-        (_, Some(current)) => (current, false),
-        (Some(requested), None) => (requested, false),
-        (None, None) => {
-            // The bridge may have been deleted while containers use its address. Their links tell which
-            // address that is.
-            let links = netlink.links_in_group(link_group(name)).await?;
-            let is_used = |candidate: &Subnet| {
-                links.iter().any(|link| link.mac_address == Some(derive_mac_address(candidate.gateway())))
-            };
-            if let Some(used) = subnet_candidates().find(is_used) {
-                return Ok((used, false));
-            }
-            let routed = netlink.routed_subnets().await?;
-            let is_free = |candidate: &Subnet| !routed.iter().any(|other| other.overlaps(*candidate));
-            let in_use = "every subnet that the agent could choose is in use on this node; choose one with --bridge-subnet";
-            (subnet_candidates().find(is_free).ok_or_else(|| NetworkError::Other(in_use.to_owned()))?, false)
-        }
-    })
+        (_, Some(current)) => current,
+        (Some(requested), None) => requested,
+        (None, None) => choose_default_subnet(netlink, name).await?,
+    };
+    Ok(SubnetChoice { subnet, replaces_current: false })
+}
+
+/// Chooses the subnet if the bridge has none and none is requested: the subnet that existing containers use,
+/// or else a free one.
+async fn choose_default_subnet(netlink: &Netlink, bridge: &str) -> Result<Subnet, NetworkError> {
+    // The bridge may have been deleted while containers use it as their gateway. The node's end of each
+    // container's link has a hardware address that is derived from that gateway, which reveals the subnet.
+    let links = netlink.links_in_group(link_group(bridge)).await?;
+    let is_used = |candidate: &Subnet| {
+        links.iter().any(|link| link.mac_address == Some(derive_mac_address(candidate.gateway())))
+    };
+    if let Some(used) = subnet_candidates().find(is_used) {
+        return Ok(used);
+    }
+    let routed = netlink.routed_subnets().await?;
+    let is_free = |candidate: &Subnet| !routed.iter().any(|other| other.overlaps(*candidate));
+    let in_use =
+        "every subnet that the agent could choose is in use on this node; choose one with --bridge-subnet";
+    subnet_candidates().find(is_free).ok_or_else(|| NetworkError::Other(in_use.to_owned()))
 }
 
 /// Returns the MTU for packets to other nodes.
@@ -540,8 +565,8 @@ async fn find_underlay_mtu(
 /// child process that it has just started holds a copy of the socket until the child calls exec.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reserves the bridge for this process by an abstract socket. Abstract socket names belong to a network
-/// namespace.
+/// Reserves the bridge for this process by binding an abstract Unix socket, which only one process can do at
+/// a time. Abstract socket names belong to a network namespace, as the bridge does.
 async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
     let message =
         format!("another agent uses bridge {bridge}; give each agent of a machine its own with --bridge");
@@ -556,9 +581,9 @@ async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
     }
 }
 
-/// Returns the group of the links to containers. It starts with "W" in ASCII. The rest is a hash of the name
-/// of the bridge, so that the agents of a machine have different groups. It is even, because the next number
-/// is the group of tunnels.
+/// Returns the link group of the links to containers. Its first byte is "W" in ASCII. The rest is a hash of
+/// the name of the bridge, so that the agents of a machine have different groups. The number is even, because
+/// the next number is the group of tunnels.
 fn link_group(bridge: &str) -> u32 {
     let sum = bridge.bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
     0x5700_0000 | (sum & 0xff_fffe)

@@ -80,16 +80,19 @@ pub(super) struct Rules {
     /// Reference count of each need.
     needs: BTreeMap<Need, usize>,
     chains: BTreeMap<Chain, ChainTargets>,
-    /// Blocks in use. All chains share one map of targets, and each chain owns one block of its keys.
+    /// Blocks in use. All chains share one map from numbers to target addresses, and each chain owns one
+    /// *block*, a range of these numbers.
     blocks: BTreeSet<u16>,
-    /// Block at which the search for a free one starts. Blocks are used in turn, because a packet that meets
-    /// a transaction must not find the tasks of another service through the rule of a deleted chain.
+    /// Block at which the search for a free one starts. A freed block is reused as late as possible. A packet
+    /// that arrives during a transaction may still run the rule of a deleted chain, and must not find the
+    /// tasks of another service in its block.
     next_block: u16,
     udp_targets: UdpTargets,
 }
 
-/// Order in which `nft` writes the bytes of the keys of targets. Old versions, such as 0.9.8, swap them, so
-/// that the kernel would find no target. They get swapped numbers.
+/// Order in which the installed `nft` writes the bytes of the keys in the map of targets. Old versions, such
+/// as 0.9.8, swap them, so that the kernel would find no target. For these versions, `render` swaps the bytes
+/// in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ByteOrder {
     Correct,
@@ -113,8 +116,15 @@ impl ByteOrder {
 pub(super) struct Update {
     /// Steps of one transaction.
     pub(super) changes: Vec<Change>,
-    /// Published UDP ports whose targets have changed, with the new ones.
+    /// Published UDP ports whose targets have changed, each with its new targets.
     pub(super) udp_targets: UdpTargets,
+}
+
+/// Targets that one update adds to a chain and removes from it.
+#[derive(Default)]
+struct TargetChanges {
+    added: Vec<IpAddr>,
+    removed: Vec<IpAddr>,
 }
 
 impl Rules {
@@ -143,7 +153,7 @@ impl Rules {
         &self.udp_targets
     }
 
-    /// Returns whether both lead to the same tasks, in whatever order.
+    /// Returns whether both sets of rules lead to the same tasks, in whatever order.
     pub(super) fn is_equivalent_to(&self, other: &Rules) -> bool {
         self.needs == other.needs
             && self.chains.keys().eq(other.chains.keys())
@@ -164,54 +174,56 @@ impl Rules {
     /// or disappeared.
     fn apply_differences(&mut self, differences: BTreeMap<Need, isize>) -> Update {
         let mut update = Update::default();
-        // Former values of elements, and the added and removed targets of chains.
-        let mut elements: BTreeMap<Key, Option<Value>> = BTreeMap::new();
-        let mut chains: BTreeMap<Chain, (Vec<IpAddr>, Vec<IpAddr>)> = BTreeMap::new();
+        // First update the counts, and note which elements and chains are affected. Their new content can
+        // only be computed once all counts are right.
+        let mut former_values: BTreeMap<Key, Option<Value>> = BTreeMap::new();
+        let mut changed_chains: BTreeMap<Chain, TargetChanges> = BTreeMap::new();
         for (need, difference) in differences {
-            let before = self.needs.get(&need).copied().unwrap_or(0);
-            let after = before.saturating_add_signed(difference);
-            match &need {
-                // The need has neither appeared nor disappeared.
-                _ if (before == 0) == (after == 0) => {}
-                Need::Element(key, _) => {
-                    elements.entry(key.clone()).or_insert_with(|| self.find_value(key));
-                }
-                Need::Target(chain, target) => {
-                    let (added, removed) = chains.entry(*chain).or_default();
-                    if after > 0 { added.push(*target) } else { removed.push(*target) }
-                }
-                Need::Canary(chain, ..) => {
-                    chains.entry(*chain).or_default();
-                }
-                Need::UdpTarget(port, target) => {
-                    let targets = self.udp_targets.entry(*port).or_default();
-                    if after > 0 {
-                        targets.insert(*target)
-                    } else {
-                        targets.remove(target)
-                    };
-                    update.udp_targets.insert(*port, targets.clone());
-                    if targets.is_empty() {
-                        self.udp_targets.remove(port);
+            let old_count = self.needs.get(&need).copied().unwrap_or(0);
+            let new_count = old_count.saturating_add_signed(difference);
+            let was_needed = old_count > 0;
+            let is_needed = new_count > 0;
+            if was_needed != is_needed {
+                match &need {
+                    Need::Element(key, _) => {
+                        // Several needs can have this key. Keep the value from before the first of them
+                        // changed.
+                        former_values.entry(key.clone()).or_insert_with(|| self.find_value(key));
+                    }
+                    Need::Target(chain, target) => {
+                        let TargetChanges { added, removed } = changed_chains.entry(*chain).or_default();
+                        if is_needed { added.push(*target) } else { removed.push(*target) }
+                    }
+                    // `update_chain` reads the canaries from `self.needs`, so it is enough to mark the chain
+                    // as changed.
+                    Need::Canary(chain, ..) => {
+                        changed_chains.entry(*chain).or_default();
+                    }
+                    Need::UdpTarget(port, target) => {
+                        let targets = self.udp_targets.entry(*port).or_default();
+                        if is_needed {
+                            targets.insert(*target);
+                        } else {
+                            targets.remove(target);
+                        }
+                        update.udp_targets.insert(*port, targets.clone());
+                        if targets.is_empty() {
+                            self.udp_targets.remove(port);
+                        }
                     }
                 }
             }
-            if after > 0 {
-                self.needs.insert(need, after)
+            if is_needed {
+                self.needs.insert(need, new_count);
             } else {
-                self.needs.remove(&need)
-            };
-        }
-        for (key, old) in elements {
-            let new = self.find_value(&key);
-            if new != old {
-                if old.is_some() {
-                    update.changes.push(Change::DeleteElement(key.clone()));
-                }
-                update.changes.extend(new.map(|value| Change::AddElement(key, value)));
+                self.needs.remove(&need);
             }
         }
-        for (chain, (added, removed)) in chains {
+
+        for (key, former_value) in former_values {
+            self.update_element(key, former_value.as_ref(), &mut update.changes);
+        }
+        for (chain, TargetChanges { added, removed }) in changed_chains {
             self.update_chain(chain, &added, &removed, &mut update.changes);
         }
         // Elements refer to chains. So they are deleted before their chains, and added after them.
@@ -224,6 +236,21 @@ impl Rules {
         update
     }
 
+    /// Appends the changes that bring an element from its former value to its current value. `None` means
+    /// that the element does not exist.
+    fn update_element(&self, key: Key, former_value: Option<&Value>, changes: &mut Vec<Change>) {
+        let current_value = self.find_value(&key);
+        if current_value.as_ref() == former_value {
+            return;
+        }
+        if former_value.is_some() {
+            changes.push(Change::DeleteElement(key.clone()));
+        }
+        if let Some(value) = current_value {
+            changes.push(Change::AddElement(key, value));
+        }
+    }
+
     /// Adds and removes targets of a chain. Creates the chain with its first target, and deletes it with its
     /// last.
     fn update_chain(
@@ -233,15 +260,17 @@ impl Rules {
         removed: &[IpAddr],
         changes: &mut Vec<Change>,
     ) {
-        let known = self.chains.remove(&chain);
-        if known.is_none() && added.is_empty() {
-            return;
-        }
-        let before = known.as_ref().map(ChainTargets::list_selections);
-        let mut targets = known.unwrap_or_else(|| {
-            changes.push(Change::AddChain(chain));
-            ChainTargets::new(self.allocate_block())
-        });
+        let existing = self.chains.remove(&chain);
+        let former_selections = existing.as_ref().map(ChainTargets::list_selections);
+        let mut targets = match existing {
+            Some(targets) => targets,
+            // Only canaries have changed, and canaries alone need no chain.
+            None if added.is_empty() => return,
+            None => {
+                changes.push(Change::AddChain(chain));
+                ChainTargets::new(self.allocate_block())
+            }
+        };
         changes.extend(targets.update(added, removed, &self.list_canaries(chain)));
         if targets.is_empty() {
             changes.push(Change::DeleteChain(chain));
@@ -251,14 +280,18 @@ impl Rules {
             return;
         }
         let selections = targets.list_selections();
-        if before.as_ref() != Some(&selections) {
+        // Each selection is one rule of the chain. Rules are expensive to replace, so they stay if possible.
+        if former_selections.as_ref() != Some(&selections) {
             changes.push(Change::SetRules(chain, selections));
         }
         self.chains.insert(chain, targets);
     }
 
-    /// Returns the percentage and the address of each canary of a chain.
+    /// Returns the percentage and the address of each canary of a chain. A canary is a task of a rollout that
+    /// gets only a share of the connections.
     fn list_canaries(&self, chain: Chain) -> Vec<(u32, IpAddr)> {
+        // The needs are sorted, so the canaries of this chain follow each other, starting at the lowest
+        // possible one.
         let needs = self.needs.range(Need::Canary(chain, 0, Ipv4Addr::UNSPECIFIED.into())..);
         let canaries = needs.map_while(|(need, _)| match need {
             Need::Canary(found, percent, address) if *found == chain => Some((*percent, *address)),
@@ -283,6 +316,8 @@ impl Rules {
     /// Returns the value of an element, if the element exists. If owners need different values for the key,
     /// the greatest wins. `Value::Absent` is the greatest of all, and suppresses the element.
     fn find_value(&self, key: &Key) -> Option<Value> {
+        // The needs are sorted by key and then by value, so the last need up to `Absent` has the key's
+        // greatest value.
         match self.needs.range(..=Need::Element(key.clone(), Value::Absent)).next_back()? {
             (Need::Element(found, value), _) if found == key && *value != Value::Absent => {
                 Some(value.clone())
@@ -302,6 +337,7 @@ impl Rules {
                 script += &format!("add rule inet {table} {chain} {rule}\n");
             }
         }
+        // If several needs have the same key, only the winning value is written.
         let elements = self.needs.keys().filter_map(|need| match need {
             Need::Element(key, value) if self.find_value(key).as_ref() == Some(value) => {
                 Some((key.clone(), value.clone()))
@@ -310,6 +346,7 @@ impl Rules {
         });
         let mut sets: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (mut key, value) in elements.chain(self.chains.values().flat_map(ChainTargets::list_elements)) {
+            // Only the keys in the map of targets consist of a single number.
             if let ([Field::Number(number)], ByteOrder::Swapped) = (&mut key.fields[..], order) {
                 *number = number.swap_bytes();
             }

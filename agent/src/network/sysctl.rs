@@ -29,8 +29,8 @@ impl Sysctl {
         Sysctl { name: format!("ipv4/conf/{link}/forwarding"), value: "1" }
     }
 
-    /// Makes the check of source addresses loose. Connections that other nodes accepted have arbitrary source
-    /// addresses.
+    /// Makes the reverse path filter of a link loose. Connections that other nodes have accepted on a
+    /// published port arrive through a tunnel with the client's address, which a strict filter would drop.
     pub(super) fn accept_any_source(link: &str) -> Self {
         Sysctl { name: format!("ipv4/conf/{link}/rp_filter"), value: "2" }
     }
@@ -49,6 +49,8 @@ impl Sysctl {
         has_sysctl(&self.name, self.value)
     }
 
+    /// Sets the parameter. Before it turns on IPv6 forwarding, it makes sure that the machine keeps its own
+    /// IPv6 routes.
     pub(super) fn set(&self) -> Result<(), NetworkError> {
         if self.name == IPV6_FORWARDING && !self.is_set() {
             keep_router_advertisements()?;

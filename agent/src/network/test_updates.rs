@@ -96,11 +96,11 @@ impl RandomUpdates {
 
     fn create_service(&mut self) -> ServiceEndpoint {
         let id = self.choose_service();
-        let last = self.0.u8(2..7);
+        let last_octet = self.0.u8(2..7);
         let networks = VNIS.into_iter().filter(|_| self.0.u8(..4) > 0).map(|vni| ServiceNetwork {
             vni,
-            address: format!("10.{vni}.0.{last}"),
-            aliases: vec![format!("alias{last}")],
+            address: format!("10.{vni}.0.{last_octet}"),
+            aliases: vec![format!("alias{last_octet}")],
         });
         let networks = networks.collect();
         let ports = (0..self.0.u8(..3)).map(|_| IngressPort {
@@ -125,15 +125,15 @@ impl RandomUpdates {
 
     fn create_task(&mut self) -> TaskEndpoint {
         let node = self.0.u64(1..6);
-        let last = self.0.u8(2..12);
+        let last_octet = self.0.u8(2..12);
         let networks = VNIS.into_iter().filter(|_| self.0.u8(..6) > 0);
         TaskEndpoint {
-            addresses: networks.map(|vni| (vni, format!("10.{vni}.{node}.{last}"))).collect(),
+            addresses: networks.map(|vni| (vni, format!("10.{vni}.{node}.{last_octet}"))).collect(),
             id: self.choose_task(),
             service: self.choose_service(),
             node: NodeId(node).to_string(),
             slot: self.0.u32(..4),
-            hostname: format!("host{last}"),
+            hostname: format!("host{last_octet}"),
             ipv6: self.0.bool(),
             ..TaskEndpoint::default()
         }

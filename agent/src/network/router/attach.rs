@@ -48,11 +48,13 @@ impl Router {
         let (routed, cni_networks) = self.state.lock().view().split_by_driver(options.networks);
         let mut attached = self.allocate(task, &AttachOptions { networks: &routed, ..options }).await?;
         let mac_address = options.mac_address.unwrap_or_else(|| derive_mac_address(attached.address));
+        // `arriving` is set for a task that is being moved here by live migration.
         let is_blocked = options.arriving.is_some();
         if let Err(error) =
             self.connect_task(task, &mut attached, mac_address, &cni_networks, is_blocked).await
         {
-            // Now the state also contains the networks of plugins that the task has joined.
+            // Store the CNI networks that the task has joined so far, so that `detach_task` disconnects it
+            // from them.
             self.state.lock().insert(task, attached);
             if let Err(cleanup_error) = self.detach_task(task).await {
                 tracing::warn!(
@@ -77,17 +79,18 @@ impl Router {
     /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay
     /// allocated, because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
-        // The lock keeps a running repair from creating the task's link again.
+        // Wait for a running repair. It still regards the task as attached, and would create its link again.
         let containers = self.kernel_watch.containers.read().await;
         let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
         drop(containers);
         self.kernel_watch.mac_addresses.lock().remove(&task);
-        // If the task also exists on another node, because of a move, the routes to that node are restored
-        // before the link goes. Otherwise, packets to the task would be rejected for lack of a route.
+        // During a live migration, the task also exists on another node. Restore the routes to that node
+        // before the link is removed. Otherwise, packets to the task would be rejected for lack of a route.
         self.restore_peer_routes(&attached).await;
         if self.state.lock().view().tasks.contains_key(&task) {
-            // The task runs on another node. Its closed sockets here keep the namespace alive for a while,
-            // and with it the routes to its link.
+            // `begin_removal` has left the task in the view, so the task runs on another node. Its closed
+            // sockets here keep the namespace alive for a while, and with it the link and the routes to that
+            // link. Delete the link now, so that no packets for the task end here.
             self.netlink.delete_link(&format!("{LINK_PREFIX}{task}")).await?;
         }
         self.disconnect_task(task, &attached).await?;
@@ -96,12 +99,16 @@ impl Router {
         Ok(())
     }
 
-    /// Allocates ports and addresses for a task. Waits if another task has yet to release them, for example
-    /// the task that this one replaces.
+    /// Allocates ports and addresses for a task. It retries in two cases:
+    ///
+    /// * A port cannot be bound. This often passes quickly, so it tries `BIND_ATTEMPTS` more times.
+    /// * Another task holds the port or address, for example the task that this one replaces. It waits until
+    ///   a task releases something, at most until the deadline.
     async fn allocate(&self, task: TaskId, options: &AttachOptions<'_>) -> Result<Attachment, NetworkError> {
         let deadline = Instant::now() + options.release_timeout.unwrap_or(RELEASE_TIMEOUT);
         let mut attempts = 0;
         loop {
+            // Subscribe before the attempt, so that a release right after the attempt is not missed.
             let mut released = pin!(self.released.notified());
             released.as_mut().enable();
             let allocated = self.state.lock().allocate(task, self.namespaces.path(task), options);
@@ -112,8 +119,10 @@ impl Router {
                     attempts += 1;
                     sleep(BIND_RETRY_INTERVAL).await;
                 }
-                // Another task has released its addresses and ports: try again.
-                Err(error) if error.is_held_by_task() && timeout_at(deadline, released).await.is_ok() => {
+                Err(error) if error.is_held_by_task() => {
+                    if timeout_at(deadline, released).await.is_err() {
+                        return Err(error);
+                    }
                     attempts = 0;
                 }
                 allocated => return allocated,
@@ -150,6 +159,7 @@ impl Router {
         self.set_cni_networks(task, attached, cni_networks).await?;
         self.kernel_watch.mac_addresses.lock().insert(task, mac_address);
         self.state.lock().insert(task, attached.clone());
+        // Makes the repair loop compare again, so that it also watches the new link.
         self.kernel_watch.requested.notify_one();
         self.apply_firewall_rules().await?;
         self.publish_dns_data().await;
@@ -200,14 +210,16 @@ impl Router {
 
     /// Removes the namespace, rules and records of a task, even if the task was only partly attached.
     async fn disconnect_task(&self, task: TaskId, attached: &Attachment) -> Result<(), NetworkError> {
-        // The state counts the task as incomplete, so the new rules and names do not include it.
+        // `begin_removal` has taken the task out of the attached tasks, so the new rules and names do not
+        // include it.
         self.apply_firewall_rules().await?;
         self.publish_dns_data().await;
         for vni in attached.cni_addresses.keys() {
             self.cni.disconnect(task, &attached.netns, *vni).await;
         }
-        // The kernel deletes the links of removed namespaces in batches, with their routes. Deleting a single
-        // link takes 30 ms, during which no other link can be created on the machine.
+        // Remove only the namespace, and leave the link and its routes to the kernel, which deletes them in
+        // batches. Deleting a single link takes 30 ms, during which no other link can be created on the
+        // machine.
         let namespaces = self.namespaces.clone();
         tokio::task::spawn_blocking(move || namespaces.remove(task))
             .await
@@ -216,8 +228,8 @@ impl Router {
     }
 }
 
-/// Makes the published ports of a container reachable at the node's `localhost`: by default, the kernel drops
-/// packets of other links that belong to connections from loopback addresses.
+/// Makes the published ports of a container reachable at the node's `localhost`. Such connections have a
+/// loopback address, and by default the kernel drops packets with such an address on other links.
 pub(super) fn allow_ports_on_localhost(link: &str, attached: &Attachment) -> Result<(), NetworkError> {
     if !attached.accepts_connections() {
         return Ok(());

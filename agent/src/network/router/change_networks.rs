@@ -27,20 +27,22 @@ impl Router {
         if attached.cni_addresses.keys().eq(cni_networks.keys()) {
             return Ok(attached);
         }
-        let result = self.set_cni_networks(task, &mut attached, &cni_networks).await;
+        let cni_result = self.set_cni_networks(task, &mut attached, &cni_networks).await;
         // The new state is stored even after a failure, because some of the networks may have changed.
         let stored = self.state.lock().replace(task, attached.clone());
-        let Some(attached) = stored else {
-            // The task was detached meanwhile.
+        let Some(stored) = stored else {
+            // The task was detached meanwhile, so disconnect it from all CNI networks again.
             self.set_cni_networks(task, &mut attached, &BTreeMap::new()).await?;
             return Err(NetworkError::NotAttached);
         };
         self.publish_dns_data().await;
         self.save_attachment(task)?;
-        result.map(|()| attached)
+        cni_result?;
+        Ok(stored)
     }
 
-    /// Replaces the links of an attached task, as [`Network::set_links`] describes.
+    /// Replaces the `links` of an attached task: the additional DNS names that only this task can look up,
+    /// each with the name that it stands for.
     pub(super) async fn set_task_links(
         &self,
         task: TaskId,
@@ -56,7 +58,7 @@ impl Router {
         self.save_attachment(task)
     }
 
-    /// Replaces the allowed sources of an attached task, as [`Network::set_allowed_sources`] describes.
+    /// Replaces the addresses that may connect to the ports which an attached task publishes on this node.
     pub(super) async fn set_task_sources(
         &self,
         task: TaskId,
@@ -65,7 +67,8 @@ impl Router {
         {
             let mut state = self.state.lock();
             let Some(attached) = state.attached().get(&task) else { return Ok(()) };
-            // Equal rules are applied again, because the previous attempt may have failed.
+            // Skip only a task that has no limits, before and after. Unchanged limits are applied again,
+            // because the previous attempt may have failed.
             if allowed.is_empty() && attached.allowed_sources.is_empty() {
                 return Ok(());
             }
@@ -73,11 +76,13 @@ impl Router {
             state.insert(task, attached);
         }
         let filtered = self.apply_firewall_rules().await;
-        filtered.and(self.save_attachment(task))
+        let saved = self.save_attachment(task);
+        filtered?;
+        saved
     }
 
-    /// Stores the current attachment of a task, unless the task was detached. The lock ensures that no
-    /// earlier attachment replaces a later one.
+    /// Writes the current attachment of a task to its file, unless the task was detached. The state stays
+    /// locked meanwhile, so that an earlier attachment cannot overwrite a later one.
     pub(super) fn save_attachment(&self, task: TaskId) -> Result<(), NetworkError> {
         let state = self.state.lock();
         state.attached().get(&task).map_or(Ok(()), |attached| self.attachment_store.save(task, attached))
@@ -90,6 +95,7 @@ impl Router {
         task: TaskId,
         networks: &[RequestedNetwork<'_>],
     ) -> Result<Attachment, NetworkError> {
+        // Keeps a repair from running meanwhile, which would add the removed addresses again.
         let _containers = self.kernel_watch.containers.read().await;
         let change = {
             let mut state = self.state.lock();
@@ -110,7 +116,8 @@ impl Router {
         let filtered = self.apply_firewall_rules().await;
         self.publish_dns_data().await;
         self.save_attachment(task)?;
-        filtered.map(|()| attached)
+        filtered?;
+        Ok(attached)
     }
 
     /// Changes a container's addresses and routes, and removes addresses that are no longer used.

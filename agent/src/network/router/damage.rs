@@ -28,10 +28,18 @@ pub(super) enum Part {
 /// Failed repairs.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
-    /// Number of failures in a row, and the last cause.
-    failures: Mutex<BTreeMap<Part, (u32, String)>>,
-    /// Set if the node ignores the checks of paths; `None` until this process has decided that.
+    /// Parts whose last repair has failed.
+    failures: Mutex<BTreeMap<Part, Failures>>,
+    /// Whether the fence is set. It is `None` until this process has set or removed the fence, because a
+    /// previous agent process may have left one.
     is_fenced: tokio::sync::Mutex<Option<bool>>,
+}
+
+/// Repairs of one part that have failed in a row.
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    last_cause: String,
 }
 
 impl Damage {
@@ -39,13 +47,28 @@ impl Damage {
     pub(super) fn has_failed(&self, part: Part) -> bool {
         self.failures.lock().contains_key(&part)
     }
+
+    /// Counts a failed repair of a part, or forgets the part's failures after a success. Returns whether the
+    /// last repair of any part has failed.
+    fn record_result(&self, part: Part, error: Option<&NetworkError>) -> bool {
+        let mut failures = self.failures.lock();
+        let previous = failures.remove(&part).unwrap_or_default();
+        if let Some(error) = error {
+            let cause = error.to_string();
+            if cause != previous.last_cause {
+                tracing::warn!(error = cause, "cannot repair the node's network; retrying");
+            }
+            failures.insert(part, Failures { count: previous.count.saturating_add(1), last_cause: cause });
+        }
+        !failures.is_empty()
+    }
 }
 
 impl Router {
     /// Returns why the node's network cannot be repaired, if that is so.
     pub fn find_damage(&self) -> Option<String> {
         let failures = self.damage.failures.lock();
-        let (_, cause) = failures.values().find(|(count, _)| *count >= FAILURES_TO_REPORT)?;
+        let cause = &failures.values().find(|part| part.count >= FAILURES_TO_REPORT)?.last_cause;
         Some(format!("its network cannot be repaired: {cause}"))
     }
 
@@ -53,32 +76,28 @@ impl Router {
     /// fails.
     pub(super) async fn record_repair(&self, part: Part, error: Option<&NetworkError>) {
         let mut is_fenced = self.damage.is_fenced.lock().await;
-        let has_failures = {
-            let mut failures = self.damage.failures.lock();
-            let (count, previous) = failures.remove(&part).unwrap_or_default();
-            if let Some(cause) = error.map(ToString::to_string) {
-                if cause != previous {
-                    tracing::warn!(error = cause, "cannot repair the node's network; retrying");
-                }
-                failures.insert(part, (count.saturating_add(1), cause));
-            }
-            !failures.is_empty()
-        };
+        let has_failures = self.damage.record_result(part, error);
         let is_damaged = self.find_damage().is_some();
-        // The fence of a previous agent stays until a repair has succeeded. A fence is written again after
-        // each failure, because another program may have flushed the packet filter.
-        let needs_change = is_damaged || (!has_failures && *is_fenced != Some(false));
-        if !needs_change {
+        // * A damaged node writes the fence again each time, because another program may have flushed the
+        //   packet filter.
+        // * A node without failures removes the fence, unless it is known to be gone.
+        // * Between the two, the fence stays as it is. So the fence of a previous agent process stays until
+        //   the repairs succeed.
+        let may_have_fence = *is_fenced != Some(false);
+        let must_remove_fence = !has_failures && may_have_fence;
+        if !(is_damaged || must_remove_fence) {
             return;
         }
         match self.set_fence(is_damaged).await {
             Ok(()) => *is_fenced = Some(is_damaged),
             Err(error) => tracing::warn!(%error, "cannot change whether other nodes avoid this node's tasks"),
         }
-        // This node's own connections avoid its tasks too.
+        // The node's own connections avoid its tasks too.
         let damaged_node = if is_damaged { self.node } else { None };
-        if self.state.lock().avoid_tasks_of(damaged_node) {
-            // A failure is the damage itself, or is found by the next check of the packet filter.
+        let has_changed = self.state.lock().avoid_tasks_of(damaged_node);
+        if has_changed {
+            // An error is ignored. It is either the damage itself, or `maintain_packet_filters` finds it in
+            // its next check.
             let _ = self.apply_firewall_rules().await;
             self.publish_dns_data().await;
         }

@@ -12,6 +12,7 @@ impl Router {
         for (task, attached) in self.attachments() {
             let result = match Netlink::has_dns_route(&attached.netns) {
                 Ok(true) => continue,
+                // This sets all routes of the container again, and removes no address.
                 Ok(false) => self.update_addresses(task, &attached, &[]).await,
                 Err(error) => Err(error),
             };

@@ -17,18 +17,20 @@ use tokio::process::Command;
 use wharf_cluster::ids::TaskId;
 
 use super::Router;
+use crate::network::address::both_addresses;
 use crate::network::filter::{run_nft_in, run_with_input};
 use crate::network::moving::{MovingNetwork, ServiceConnection};
 use crate::network::netlink::Netlink;
 use crate::network::{Attachment, NetworkError, netns};
 
-/// Removes the table in a container's namespace. The first command creates a missing one, which `nft` cannot
-/// delete.
+/// Removes the blocking table from a container's namespace. `nft` cannot delete a missing table, so the first
+/// command creates the table if needed.
 const UNBLOCK: &str = "table inet wharf_move\ndelete table inet wharf_move\n";
-/// Table that blocks a container. Packets of open connections are rejected with an ICMP error instead of
-/// being dropped: a TCP sender doubles its delay after each lost packet, and would wait up to twice as long
-/// as the pause, but an ICMP error undoes this backoff (RFC 6069). SYN packets are dropped, because the error
-/// would abort a new connection.
+/// Table that blocks a container.
+///
+/// Packets of open connections are rejected with an ICMP error instead of being dropped. A TCP sender doubles
+/// its delay after each lost packet, so it would wait up to twice as long as the pause, but an ICMP error
+/// undoes this backoff (RFC 6069). SYN packets are dropped, because the error would abort a new connection.
 const BLOCK: &str = "table inet wharf_move {
   chain input {
     type filter hook input priority raw; policy drop;
@@ -43,8 +45,10 @@ const BLOCK: &str = "table inet wharf_move {
   }
 }
 ";
-/// Kernel parameters with the least time between two ICMP errors, and their default in milliseconds.
+/// Kernel parameters for the shortest time between two ICMP errors, in milliseconds. They are 0 while a
+/// container is blocked, so that every rejected packet gets its error.
 const ICMP_INTERVALS: [&str; 2] = ["/proc/sys/net/ipv4/icmp_ratelimit", "/proc/sys/net/ipv6/icmp/ratelimit"];
+/// The kernel's default for these parameters.
 const DEFAULT_ICMP_INTERVAL: &str = "1000";
 /// Seconds for which the kernel remembers an idle connection by default.
 const CONNECTION_TIMEOUT: &str = "432000";
@@ -67,16 +71,17 @@ impl MovingNetwork for Router {
         // the container has left.
         let state = self.state.lock();
         let is_virtual_ip = |address: IpAddr| {
-            let members = state.view().services.values().flat_map(|service| service.networks.values());
-            members
-                .flat_map(|member| crate::network::address::both_addresses(member.address))
-                .any(|ip| ip == address)
+            let service_networks =
+                state.view().services.values().flat_map(|service| service.networks.values());
+            let mut virtual_ips = service_networks.flat_map(|network| both_addresses(network.address));
+            virtual_ips.any(|virtual_ip| virtual_ip == address)
         };
         connections.retain(|connection| is_virtual_ip(connection.service.ip()));
         Ok(connections)
     }
 
     async fn forget_connections(&self, connections: &[ServiceConnection]) -> Result<(), NetworkError> {
+        // One command deletes all connections with the same three addresses, whatever their ports are.
         let paths: BTreeSet<_> = connections
             .iter()
             .map(|connection| (connection.client.ip(), connection.service.ip(), connection.task))
@@ -93,22 +98,30 @@ impl MovingNetwork for Router {
         task: TaskId,
         connections: &[ServiceConnection],
     ) -> Result<(), NetworkError> {
-        let mut addresses = self.list_addresses(task);
-        addresses.retain(|address| connections.iter().any(|connection| connection.client.ip() == *address));
+        let mut client_addresses = self.list_addresses(task);
+        client_addresses
+            .retain(|address| connections.iter().any(|connection| connection.client.ip() == *address));
+        let existing = list_translated(&client_addresses).await?;
+        // Add only the connections that come from an address of this task and have no entry yet.
         let mut missing = connections.to_vec();
-        let known = list_translated(&addresses).await?;
-        missing
-            .retain(|connection| addresses.contains(&connection.client.ip()) && !known.contains(connection));
-        // The failure of one connection does not end the others.
-        let added = stream::iter(missing).map(add_connection).buffer_unordered(PARALLEL_INSERTS);
-        added.collect::<Vec<_>>().await.into_iter().collect()
+        missing.retain(|connection| {
+            client_addresses.contains(&connection.client.ip()) && !existing.contains(connection)
+        });
+        // Try all connections, even if one fails, and then return the first error.
+        let insertions = stream::iter(missing).map(add_connection).buffer_unordered(PARALLEL_INSERTS);
+        let results: Vec<_> = insertions.collect().await;
+        results.into_iter().collect()
     }
 
+    /// Sets the routes to the container again. An agent that starts during the move has routed its addresses
+    /// to the old node.
     async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError> {
         let Some(attached) = self.find_attachment(task) else { return Ok(()) };
         self.update_addresses(task, &attached, &[]).await
     }
 
+    /// Adds the addresses that the container lacks to its loopback interface, or removes them again. A socket
+    /// can be restored only while its local address exists.
     async fn lend_addresses(
         &self,
         task: TaskId,
@@ -135,8 +148,10 @@ impl Router {
 pub(super) async fn set_blocked(namespace: &Path, is_blocked: bool) -> Result<(), NetworkError> {
     let (rules, interval) = if is_blocked { (BLOCK, "0") } else { ("", DEFAULT_ICMP_INTERVAL) };
     netns::run_in_namespace(namespace, || {
-        // Without these parameters, as on a kernel without IPv6, clients only wait longer.
-        ICMP_INTERVALS.iter().for_each(|path| drop(std::fs::write(path, interval)));
+        for path in ICMP_INTERVALS {
+            // A parameter may be missing, as on a kernel without IPv6. Clients then only wait longer.
+            let _ = std::fs::write(path, interval);
+        }
         Ok(())
     })?;
     let file = File::open(namespace).map_err(NetworkError::io("open", namespace))?;
@@ -154,6 +169,7 @@ async fn list_translated(addresses: &BTreeSet<IpAddr>) -> Result<Vec<ServiceConn
     Ok(connections)
 }
 
+/// Inserts the conntrack entry that translates a client's connection from a virtual IP to a task, the server.
 async fn add_connection(
     ServiceConnection { client, service, task }: ServiceConnection,
 ) -> Result<(), NetworkError> {
@@ -161,17 +177,21 @@ async fn add_connection(
     let select = |from: SocketAddr, to: SocketAddr| {
         format!("-p tcp -s {} -d {} --sport {} --dport {}", from.ip(), to.ip(), from.port(), to.port())
     };
-    // If another entry is in the way, the kernel gives the client another port, and the server resets the
-    // connection. With `--src-nat`, the insertion fails instead.
+    // If another entry is in the way, the kernel would give the client another port, and the server would
+    // reset the connection. `--src-nat` pins the client's port, so that the insertion fails instead.
     let insert = format!(
         "-I {} --dst-nat {task} --src-nat {client} --state ESTABLISHED -u SEEN_REPLY,ASSURED -t {CONNECTION_TIMEOUT}",
         select(client, service)
     );
     let mut inserted = run_conntrack(&insert).await?;
-    // Delete a conflicting entry, and try again. Each packet of the server creates its entry again, so that
-    // direction is repeated. The other two directions are stale entries, which are rare.
-    let obstacles = [(server, client), (client, server), (client, service)].into_iter();
-    for (from, to) in obstacles.chain(std::iter::repeat_n((server, client), INSERT_ATTEMPTS)) {
+    // After a failure, delete one entry that may be in the way, and try again. Three entries can conflict:
+    // * The entry from the server to the client. Each packet of the server creates it again, so it is deleted
+    //   repeatedly.
+    // * Stale entries from the client to the server or to the virtual IP. They are rare, and are deleted
+    //   once.
+    let each_once = [(server, client), (client, server), (client, service)];
+    let repeated = std::iter::repeat_n((server, client), INSERT_ATTEMPTS);
+    for (from, to) in each_once.into_iter().chain(repeated) {
         if inserted.status.success() {
             break;
         }
@@ -203,19 +223,27 @@ fn read_first_error(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("it failed without a message").to_owned()
 }
 
-/// Parses a line of a listing, which describes the client's packets first, and then the replies. Returns
-/// `None` unless the connection is open, and only its destination was translated.
+/// Parses a line of a listing. Returns `None` unless the connection is open, and only its destination was
+/// translated. A line has each field twice, first for the client's packets and then for the replies:
+///
+/// ```text
+/// tcp 6 431999 ESTABLISHED src=CLIENT dst=SERVICE sport=40000 dport=5432 src=TASK dst=CLIENT sport=5432 ...
+/// ```
 fn parse_connection(line: &str) -> Option<ServiceConnection> {
-    let find = |name: &str, number: usize| {
-        line.split_whitespace().filter_map(|field| field.strip_prefix(name)).nth(number)
+    const ORIGINAL: usize = 0;
+    const REPLY: usize = 1;
+    let find_field = |name: &str, direction: usize| {
+        line.split_whitespace().filter_map(|field| field.strip_prefix(name)).nth(direction)
     };
-    let find_end = |address: &str, port: &str, number: usize| {
-        Some(SocketAddr::new(find(address, number)?.parse().ok()?, find(port, number)?.parse().ok()?))
+    let find_endpoint = |address_field: &str, port_field: &str, direction: usize| {
+        let address = find_field(address_field, direction)?.parse().ok()?;
+        let port = find_field(port_field, direction)?.parse().ok()?;
+        Some(SocketAddr::new(address, port))
     };
-    let client = find_end("src=", "sport=", 0)?;
-    let service = find_end("dst=", "dport=", 0)?;
-    let task = find_end("src=", "sport=", 1)?;
-    let reply_to = find_end("dst=", "dport=", 1)?;
+    let client = find_endpoint("src=", "sport=", ORIGINAL)?;
+    let service = find_endpoint("dst=", "dport=", ORIGINAL)?;
+    let task = find_endpoint("src=", "sport=", REPLY)?;
+    let reply_to = find_endpoint("dst=", "dport=", REPLY)?;
     let is_open = !line.split_whitespace().any(|word| matches!(word, "TIME_WAIT" | "CLOSE"));
     (is_open && task != service && reply_to == client).then_some(ServiceConnection {
         client,

@@ -1,4 +1,7 @@
 //! Checks the paths to other nodes, and adapts routes, containers and the choice of tasks to their faults.
+//!
+//! A *path* is the tunnel to one node. It has a *fault* if it is broken, or if it carries only small packets.
+//! `network/paths.rs` decides which paths are checked in each round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,6 +42,7 @@ impl Router {
                 }
                 Some((path, result)) = checks.next() => {
                     let previous = faults.remove(&path);
+                    // A check that could not run says nothing about the path, so the previous result stays.
                     let fault = result.unwrap_or_else(|error| {
                         tracing::debug!(node = %path.node, %error, "cannot check the path to a node");
                         previous
@@ -47,9 +51,11 @@ impl Router {
                         tracing::info!(node = %path.node, encrypted = path.encrypted, ?fault, "the path to a node has changed");
                     }
                     schedule.end_check(path, fault == Some(PathFault::Broken));
-                    faults.extend(fault.map(|fault| (path, fault)));
-                    // Checks that began together end together, and each change of the faults costs a scan of
-                    // all peers.
+                    if let Some(fault) = fault {
+                        faults.insert(path, fault);
+                    }
+                    // Applying a change of the faults costs a scan of all peers. Checks that began together
+                    // end together, so apply their results once: after the last check, or in the next round.
                     if !checks.is_empty() {
                         continue;
                     }
@@ -62,10 +68,15 @@ impl Router {
         }
     }
 
+    /// Stores the faults. If they have changed, applies them to routes, packet filter, DNS and MTUs.
     async fn apply_path_faults(&self, faults: BTreeMap<Path, PathFault>) -> Result<(), NetworkError> {
-        if !self.state.lock().set_path_faults(faults) {
+        let has_changed = self.state.lock().set_path_faults(faults);
+        if !has_changed {
             return Ok(());
         }
-        self.apply_view().await.and(self.update_mtus().await)
+        let view_result = self.apply_view().await;
+        let mtu_result = self.update_mtus().await;
+        view_result?;
+        mtu_result
     }
 }

@@ -1,5 +1,5 @@
 //! Makes the kernel's tunnels and routes match the view, which is the controllers' description of the
-//! networks.
+//! networks. A *tunnel* is the VXLAN device of a network, and a *peer* is another node in that network.
 //!
 //! `network_config.rs` computes the desired configuration and the `Step`s that lead to it. This file runs the
 //! steps, and records each successful one in `configured_networks`. A failed step stays unrecorded, so the
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::OnceCell;
+use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::NetworkNews;
 
 use super::ticks::wait_for_tick;
@@ -50,30 +51,36 @@ impl Router {
     pub(super) async fn apply_network_update(&self, update: NetworkNews) -> Result<(), NetworkError> {
         let may_change_mtus = update.full || !update.networks.is_empty() || !update.peer_changes.is_empty();
         let former = self.state.lock().apply_update(update);
-        // The packet filter records only connections to other nodes, so local tasks always count as reached.
-        let local = former.tasks.iter().filter(|task| self.node.is_none_or(|node| node == task.node));
-        self.packet_filter.mark_unrecorded(local.flat_map(TaskEndpoint::list_addresses));
+        // When a task stops, the conntrack entries that lead to it must be deleted. To avoid needless
+        // searches, the packet filter records which tasks this node has connected to. It records only tasks
+        // on other nodes, so assume that every local task has connections.
+        let local_tasks = former.tasks.iter().filter(|task| self.node.is_none_or(|node| node == task.node));
+        self.packet_filter.mark_unrecorded(local_tasks.flat_map(TaskEndpoint::list_addresses));
         self.publish_taken_ports();
         let applied = self.apply_view().await;
         if may_change_mtus {
+            // Wakes the repair loop, which also updates the MTUs.
             self.kernel_watch.requested.notify_one();
         }
-        let stopped = self.packet_filter.take_reached_tasks(&former.unreachable);
-        self.delete_outdated_connections(UdpTargets::new(), stopped).await;
+        let stopped_with_connections = self.packet_filter.take_reached_tasks(&former.unreachable);
+        self.delete_outdated_connections(UdpTargets::new(), stopped_with_connections).await;
         applied
     }
 
-    /// Makes the kernel, the DNS server and the file for the next agent match the view.
+    /// Makes the kernel, the DNS server and the file for the next agent match the view. Runs all parts even
+    /// if one fails, and returns the first error.
     pub(super) async fn apply_view(&self) -> Result<(), NetworkError> {
         let reconciled = self.reconcile_changes().await;
         let filtered = self.apply_firewall_rules().await;
         self.publish_dns_data().await;
-        reconciled.and(filtered).and(self.save_view())
+        let saved = self.save_view();
+        reconciled.and(filtered).and(saved)
     }
 
     /// Repairs the networks and retries failed operations periodically. Never returns.
     pub async fn run_maintenance(&self) {
-        // Plugins may take long, so they run independently of everything else.
+        // The loops are independent, so that a slow one, such as the one that calls CNI plugins, delays no
+        // other.
         tokio::join!(
             self.follow_kernel(),
             self.maintain_networks(),
@@ -95,8 +102,9 @@ impl Router {
             wait_for_tick(RETRY_INTERVAL).await;
             self.log_missing_keys();
             let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
-            // This does not mark the node as damaged. A network that no node can set up must not keep all
-            // nodes from running the other stacks.
+            // The error is only logged, unlike a failed repair, which stops the node from getting new tasks.
+            // Otherwise one network that no node can set up would keep all nodes from running the other
+            // stacks.
             if let Err(error) = reconciled {
                 tracing::warn!(%error, "cannot configure the node's networks");
             }
@@ -116,6 +124,7 @@ impl Router {
         self.reconcile_with(current).await
     }
 
+    /// Stores the view for the next agent process.
     pub(super) fn save_view(&self) -> Result<(), NetworkError> {
         // The file is locked first, so that no caller replaces a newer view by its older one.
         let mut file = self.view_file.lock();
@@ -127,35 +136,45 @@ impl Router {
     /// added again.
     pub(super) async fn restore_networks(&self) -> Result<(), NetworkError> {
         let mut networks = choose_networks(self.state.lock().view(), supports_ipv6());
-        let expected: Vec<String> =
+        let expected_names: Vec<String> =
             networks.iter().flat_map(|(vni, network)| list_device_names(*vni, network)).collect();
         let tunnels = self.netlink.links_in_group(self.bridge.tunnel_group()).await?;
-        for tunnel in tunnels.iter().filter(|tunnel| !expected.contains(&tunnel.name)) {
+        for tunnel in tunnels.iter().filter(|tunnel| !expected_names.contains(&tunnel.name)) {
             self.netlink.delete_link(&tunnel.name).await?;
         }
-        let devices = self.list_usable_tunnels().await?;
-        networks.retain(|vni, network| network.is_local || devices.contains(&network.device_name(*vni)));
-        networks.values_mut().for_each(|network| network.peers.clear());
+        // Record the networks that need no tunnel or still have one, but none of their peers. The
+        // reconciliation at the end adds everything that is not recorded.
+        let usable_tunnels = self.list_usable_tunnels().await?;
+        networks
+            .retain(|vni, network| network.is_local || usable_tunnels.contains(&network.device_name(*vni)));
+        for network in networks.values_mut() {
+            network.peers.clear();
+        }
         *self.configured_networks.lock().await = networks;
-        // Routes to peers need links that are up. A process without the node's address, as for a reset, has
-        // no peers, and would take the tunnels for damage.
+        // Routes to peers can only be added to links that are up, so repair the links first. A process
+        // without the node's address, such as one that resets the node, skips this. It has no peers, and the
+        // repair would mistake the existing tunnels for faulty ones.
         let has_address = self.underlay.lock().address.is_some();
         if has_address {
-            // The maintenance reports what cannot be repaired.
+            // An error is ignored, because `follow_kernel` repeats the repair and reports the error.
             let _ = self.repair_networks().await;
         }
         self.reconcile_networks().await
     }
 
-    /// Routes the addresses of a task that is being detached to the other nodes that have them. If the task
-    /// has failed to move here, the routes to its link have replaced the routes to these nodes.
+    /// Routes the addresses of a task that is being detached to the other nodes that have them. This is
+    /// needed after a failed live migration to this node, in which the routes to the task's link have
+    /// replaced the routes to the old node.
     pub(super) async fn restore_peer_routes(&self, attached: &Attachment) {
-        let mut is_replaced = false;
+        // Forget that these routes exist, so that the reconciliation adds them again.
+        let mut has_forgotten_route = false;
         for (vni, network) in self.configured_networks.lock().await.iter_mut() {
             let Some(address) = attached.addresses.get(vni) else { continue };
-            network.peers.values_mut().for_each(|peer| is_replaced |= peer.fixed_addresses.remove(address));
+            for peer in network.peers.values_mut() {
+                has_forgotten_route |= peer.fixed_addresses.remove(address);
+            }
         }
-        if is_replaced && let Err(error) = self.reconcile_networks().await {
+        if has_forgotten_route && let Err(error) = self.reconcile_networks().await {
             tracing::warn!(%error, "cannot configure the node's networks; retrying soon");
         }
     }
@@ -208,10 +227,12 @@ impl Router {
     /// Like [`Router::reconcile_networks`], but examines only the nodes that have changed, if that suffices.
     async fn reconcile_changes(&self) -> Result<(), NetworkError> {
         let mut current = self.configured_networks.lock().await;
-        let previous = self.configured_view.lock().take();
+        // After an error below, `configured_view` stays `None`, so the next call compares everything.
+        let previous_view = self.configured_view.lock().take();
         let view = self.state.lock().view().clone();
-        let routes = previous.and_then(|previous| find_changed_routes(&previous, &view, &current));
-        match routes {
+        let changed_routes =
+            previous_view.and_then(|previous| find_changed_routes(&previous, &view, &current));
+        match changed_routes {
             Some(routes) => {
                 self.run_steps(list_steps(&routes.desired, &routes.observed), &routes.desired, &mut current)
                     .await?;
@@ -222,6 +243,8 @@ impl Router {
         Ok(())
     }
 
+    /// Configures IPv6, encryption and all networks for a view. It continues after a failure, and returns the
+    /// last error.
     async fn configure_networks(
         &self,
         current: &mut NetworkConfigs,
@@ -232,16 +255,8 @@ impl Router {
         match self.configure_encryption().await {
             // The WireGuard device is unchanged, or not needed.
             Ok(false) => {}
-            // The devices of encrypted networks were deleted with the previous WireGuard device. Networks
-            // that are still desired are forgotten here, so that they are created again. Networks that are no
-            // longer desired stay recorded, so that their routes are removed.
-            Ok(true) => {
-                current.retain(|vni, network| !network.encrypted || !desired.contains_key(vni));
-                current
-                    .values_mut()
-                    .filter(|network| !network.encrypted)
-                    .for_each(NetworkConfig::forget_encrypted_peers);
-            }
+            // The WireGuard device is new.
+            Ok(true) => forget_encrypted_tunnels(current, &desired),
             Err(error) => failure = Some(error),
         }
         self.run_steps(list_steps(&desired, current), &desired, current).await?;
@@ -256,16 +271,15 @@ impl Router {
         current: &mut NetworkConfigs,
     ) -> Result<(), NetworkError> {
         let mut failure = None;
-        let share_device = |a: &Step, b: &Step| {
-            matches!((a, b), (Step::AddRoute(vni, device, _), Step::AddRoute(other_vni, other_device, _))
-                if (vni, device) == (other_vni, other_device))
-        };
-        // Routes through the same device are added concurrently. Their requests then share the wake-ups of
-        // threads, which cost more than the kernel's work.
-        for steps in steps.chunk_by(share_device).flat_map(|steps| steps.chunks(PARALLEL_ROUTES)) {
-            let device = OnceCell::new();
-            let results = join_all(steps.iter().map(|step| self.run_step(step, desired, &device))).await;
-            for (step, result) in steps.iter().zip(results) {
+        // Consecutive routes through the same device form a batch, and are added concurrently. Their requests
+        // then share the wake-ups of threads, which cost more than the kernel's work. Any other step is a
+        // batch of its own.
+        for batch in steps.chunk_by(add_routes_to_same_device).flat_map(|group| group.chunks(PARALLEL_ROUTES))
+        {
+            let device_index = OnceCell::new();
+            let results =
+                join_all(batch.iter().map(|step| self.run_step(step, desired, &device_index))).await;
+            for (step, result) in batch.iter().zip(results) {
                 match result {
                     Ok(()) => record_step(current, desired, step.clone()),
                     Err(error) => {
@@ -312,13 +326,13 @@ impl Router {
         self.has_ipv6.load(Ordering::Relaxed)
     }
 
-    /// Runs a step. The route to a peer is skipped if the network has no VXLAN device. Steps that add routes
-    /// through the same device share its index in `device`.
+    /// Runs a step. A route is skipped if its network has no VXLAN device. `device_index` caches the lookup
+    /// of that device for the `AddRoute` steps of one batch.
     async fn run_step(
         &self,
         step: &Step,
         desired: &NetworkConfigs,
-        device: &OnceCell<Option<u32>>,
+        device_index: &OnceCell<Option<u32>>,
     ) -> Result<(), NetworkError> {
         match step {
             // A later step replaces this route. If it were removed first, packets would be rejected for a
@@ -327,6 +341,8 @@ impl Router {
             Step::AddNetwork(vni, network) => self.add_network(*vni, network).await,
             Step::RemoveNetwork(vni, network) => self.remove_network(*vni, network).await,
             Step::AddSecondTunnel(vni, tunnel) => {
+                // The second tunnel is the encrypted one to other sites, so a node without encryption cannot
+                // have it.
                 if self.encryption.is_none()
                     || self.netlink.find_link(&tunnel.device_name(*vni)).await?.is_some()
                 {
@@ -336,7 +352,8 @@ impl Router {
             }
             Step::AddRoute(vni, network, peer) => {
                 let name = network.device_name(*vni);
-                let Some(index) = *device.get_or_try_init(|| self.netlink.find_link(&name)).await? else {
+                let Some(index) = *device_index.get_or_try_init(|| self.netlink.find_link(&name)).await?
+                else {
                     return Ok(());
                 };
                 self.netlink.add_entries(list_peer_entries(network, index, peer)).await
@@ -415,6 +432,7 @@ impl Router {
         Ok(index)
     }
 
+    /// Removes a network from the kernel. The routes to its peers disappear with its tunnels.
     async fn remove_network(&self, vni: u32, network: &NetworkConfig) -> Result<(), NetworkError> {
         for peer in network.peers.values() {
             self.remove_reply_rules(network, peer).await?;
@@ -437,6 +455,8 @@ impl Router {
         Ok(())
     }
 
+    /// Removes the routing rules that send replies back through a peer. Only the ingress network, which
+    /// carries the connections to published ports, has such rules.
     async fn remove_reply_rules(&self, network: &NetworkConfig, peer: &PeerNode) -> Result<(), NetworkError> {
         if !network.is_ingress {
             return Ok(());
@@ -458,32 +478,60 @@ impl Router {
     }
 }
 
-/// Returns the names of the VXLAN devices that a network may have.
+/// Returns the names of the VXLAN devices that a network may have: its main tunnel, and the encrypted tunnel
+/// to other sites. For an encrypted network, both are the same.
 fn list_device_names(vni: u32, network: &NetworkConfig) -> BTreeSet<String> {
-    [network.device_name(vni), network.select_tunnel(true).device_name(vni)].into()
+    let encrypted = true;
+    [network.device_name(vni), network.select_tunnel(encrypted).device_name(vni)].into()
 }
 
-/// Records a completed step. The `peer` of a step has no fixed addresses, because each of them has its own
-/// step.
+/// Updates the record after the WireGuard device was created anew. The kernel has deleted all encrypted
+/// tunnels together with the previous device, so they are forgotten here and the next steps create them
+/// again.
+fn forget_encrypted_tunnels(current: &mut NetworkConfigs, desired: &NetworkConfigs) {
+    current.retain(|vni, network| {
+        // An encrypted network that is no longer desired stays recorded, so that a step removes its routes.
+        let must_be_created_again = network.encrypted && desired.contains_key(vni);
+        !must_be_created_again
+    });
+    // A plain network only loses its second tunnel, which leads to its peers in other sites.
+    for network in current.values_mut().filter(|network| !network.encrypted) {
+        network.forget_encrypted_peers();
+    }
+}
+
+/// Returns whether two steps both add a route, and through the same device.
+fn add_routes_to_same_device(first: &Step, second: &Step) -> bool {
+    match (first, second) {
+        (Step::AddRoute(vni, device, _), Step::AddRoute(other_vni, other_device, _)) => {
+            vni == other_vni && device == other_device
+        }
+        _ => false,
+    }
+}
+
+/// Records a completed step. The `peer` of a step has no fixed addresses (addresses of its containers outside
+/// of its subnet), because each of them has its own step.
 fn record_step(current: &mut NetworkConfigs, desired: &NetworkConfigs, step: Step) {
     match step {
-        // The routes through it show that it exists.
+        // A second tunnel has no record of its own. The recorded routes through it imply that it exists.
         Step::AddSecondTunnel(..) => {}
-        Step::RemoveNetwork(vni, _) => drop(current.remove(&vni)),
-        Step::AddNetwork(vni, network) => drop(current.insert(vni, network)),
+        Step::RemoveNetwork(vni, _) => {
+            current.remove(&vni);
+        }
+        Step::AddNetwork(vni, network) => {
+            current.insert(vni, network);
+        }
         Step::RemoveRoute(vni, _, peer) => {
             if let Some(network) = current.get_mut(&vni) {
                 network.peers.retain(|_, existing| *existing != peer);
             }
         }
         Step::AddRoute(vni, _, peer) => {
-            let id = desired.get(&vni).and_then(|network| {
-                let mut candidates =
-                    network.peers.iter().filter(|(_, candidate)| candidate.subnet == peer.subnet);
-                candidates.find(|(_, candidate)| candidate.without_fixed_addresses() == peer)
-            });
-            if let (Some(network), Some((id, _))) = (current.get_mut(&vni), id) {
-                network.peers.insert(*id, peer);
+            if let Some(id) = find_peer_id(desired, vni, &peer)
+                && let Some(network) = current.get_mut(&vni)
+            {
+                network.peers.insert(id, peer);
             }
         }
         Step::RemoveAddress(vni, _, peer, address) => {
@@ -497,6 +545,15 @@ fn record_step(current: &mut NetworkConfigs, desired: &NetworkConfigs, step: Ste
             }
         }
     }
+}
+
+/// Returns the id of the node to which the route in a step leads. Steps do not contain this id.
+fn find_peer_id(networks: &NetworkConfigs, vni: u32, peer: &PeerNode) -> Option<NodeId> {
+    let (id, _) = networks.get(&vni)?.peers.iter().find(|(_, candidate)| {
+        // The subnet is compared first, because the full comparison needs a copy.
+        candidate.subnet == peer.subnet && candidate.without_fixed_addresses() == *peer
+    })?;
+    Some(*id)
 }
 
 /// Returns the entry with the route to `peer`, whatever fixed addresses it has.

@@ -28,17 +28,18 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 /// Pause after a comparison, as a multiple of its duration. It limits the cost on a large node that changes
 /// all the time.
 const PAUSE_FACTOR: u32 = 20;
-/// Limits of this pause. The longest one also follows a failed repair.
+/// Shortest pause after a comparison.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
+/// Longest pause after a comparison, and the pause after a failed repair.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// Interval between checks of the sysctls, most of which change without a notification. It leaves a second
-/// for the repair, which is then complete 5 s after the change.
+/// Interval between checks of the sysctls, most of which change without a notification. With a second for the
+/// repair, a change is repaired within 5 s.
 const SYSCTL_INTERVAL: Duration = Duration::from_secs(4);
 /// Number of checks of the sysctls after which everything is compared, in case the kernel has not reported a
 /// change.
 const CHECKS_PER_COMPARISON: u32 = 75;
-/// Number of rounds of a repair. The entries of a link are compared only after the link exists, and a tunnel
-/// may need another link.
+/// Largest number of rounds of a repair. One round is not always enough, because the entries of a link are
+/// compared only after the link exists, and a tunnel may need another link.
 const ROUNDS: u32 = 4;
 /// Number of differences that a line of the log names.
 const LOGGED_DIFFERENCES: usize = 5;
@@ -50,8 +51,8 @@ pub(super) struct KernelWatch {
     notifications: Notifications,
     /// Notified after a change of the agent's own state that needs a comparison.
     pub(super) requested: Notify,
-    /// Locked for reading while a container loses addresses or its link, and for writing by a repair, which
-    /// must not bring them back.
+    /// Keeps a repair from bringing back the addresses or the link that a container is just losing. Changes
+    /// of containers lock it for reading, and a repair locks it for writing.
     pub(super) containers: RwLock<()>,
     /// Hardware addresses of the containers' interfaces.
     pub(super) mac_addresses: Mutex<BTreeMap<TaskId, [u8; 6]>>,
@@ -64,9 +65,11 @@ impl KernelWatch {
         let netlink = Netlink::open_filtering()?;
         let mut mac_addresses = BTreeMap::new();
         for (task, attached) in attached {
-            // A container whose link was deleted gets the default address.
-            let read = netlink.read_container_mac_address(&attached.netns).await;
-            mac_addresses.extend(read.ok().map(|mac_address| (*task, mac_address)));
+            // This fails if the container's link was deleted. `find_mac_address` then returns the default
+            // address.
+            if let Ok(mac_address) = netlink.read_container_mac_address(&attached.netns).await {
+                mac_addresses.insert(*task, mac_address);
+            }
         }
         Ok(KernelWatch {
             netlink,
@@ -105,6 +108,7 @@ impl Router {
     pub(super) async fn follow_kernel(&self) {
         loop {
             let start = Instant::now();
+            // The following comparison covers every change that has been notified so far.
             self.kernel_watch.notifications.discard();
             let repaired = self.repair_networks().await;
             let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
@@ -121,7 +125,8 @@ impl Router {
     /// Makes the kernel have everything that the agent has set up. Returns the last comparison, which has no
     /// differences.
     pub(super) async fn repair_networks(&self) -> Result<Findings, NetworkError> {
-        // This comes first, because a link with a small MTU has no IPv6.
+        // The MTUs come first, because the kernel refuses IPv6 entries on a link whose MTU is too small for
+        // IPv6.
         if let Err(error) = self.update_mtus().await {
             tracing::warn!(%error, "cannot change the MTU of the node's networks");
         }
@@ -135,32 +140,46 @@ impl Router {
         let _containers = self.kernel_watch.containers.write().await;
         let mut networks = self.configured_networks.lock().await;
         let mut round = 0;
-        let mut failure = None;
+        let mut last_round: Result<(), NetworkError> = Ok(());
         loop {
             let kernel = self.kernel_watch.netlink.read_config().await?;
             let findings = self.compare(&kernel, &networks);
-            let Some(first) = findings.differences.first() else { return Ok(findings) };
+            let Some(first_difference) = findings.differences.first() else { return Ok(findings) };
             if round == ROUNDS {
-                let persistent =
-                    || NetworkError::Other(format!("{}, also after each repair", first.describe(&kernel)));
-                return Err(failure.unwrap_or_else(persistent));
+                last_round?;
+                // Every repair has succeeded, but a difference is still there.
+                let difference = first_difference.describe(&kernel);
+                return Err(NetworkError::Other(format!("{difference}, also after each repair")));
             }
+            // While repairs keep failing, the same differences are not logged again and again.
             if round == 0 && !self.damage.has_failed(Part::Routing) {
                 log_differences(&findings.differences, &kernel);
             }
             round += 1;
-            failure = None;
-            for difference in &findings.differences {
-                let repaired = self.repair_difference(difference, &mut networks).await;
-                if let Err(error) = repaired
-                    && failure.is_none()
-                {
-                    failure = Some(NetworkError::Other(format!("{}: {error}", difference.describe(&kernel))));
-                }
-            }
+            last_round = self.repair_differences(&findings.differences, &kernel, &mut networks).await;
         }
     }
 
+    /// Tries to repair all differences, even if one fails. Returns the first error.
+    async fn repair_differences(
+        &self,
+        differences: &[Difference],
+        kernel: &KernelConfig,
+        networks: &mut NetworkConfigs,
+    ) -> Result<(), NetworkError> {
+        let mut result = Ok(());
+        for difference in differences {
+            let repaired = self.repair_difference(difference, networks).await;
+            if let Err(error) = repaired
+                && result.is_ok()
+            {
+                result = Err(NetworkError::Other(format!("{}: {error}", difference.describe(kernel))));
+            }
+        }
+        result
+    }
+
+    /// Compares the kernel's configuration with the bridge, tunnels and containers that the agent has set up.
     fn compare(&self, kernel: &KernelConfig, networks: &NetworkConfigs) -> Findings {
         let mut comparison = Comparison::new(kernel, &self.bridge, self.forwards_ipv6());
         let node_address = self.underlay.lock().address;
@@ -195,7 +214,8 @@ impl Router {
         networks: &mut NetworkConfigs,
     ) -> Result<(), NetworkError> {
         match difference {
-            // The kernel's list may skip a link while others change, and a working link must not be replaced.
+            // The kernel's list may skip a link while other links change. So look again before replacing a
+            // link that may work.
             Difference::MissingLink(name, _) if self.netlink.find_link(name).await?.is_some() => Ok(()),
             Difference::MissingLink(_, role) | Difference::OutdatedTunnel(_, role) => {
                 self.create_link(role, networks).await
@@ -218,6 +238,7 @@ impl Router {
         }
     }
 
+    /// Creates the link of an attached container again, with its addresses and routes.
     async fn reconnect_container(&self, task: TaskId) -> Result<(), NetworkError> {
         let Some(attached) = self.attachments().remove(&task) else { return Ok(()) };
         let name = format!("{LINK_PREFIX}{task}");

@@ -39,7 +39,7 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
     let netlink = Netlink::open().map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
     let mut attached = AttachmentStore::new(&options.run_dir.join("network")).load()?;
     attached.retain(|_, attached| is_network_namespace(&attached.netns));
-    let (subnet, _) = choose_subnet(&netlink, &options.name, options.subnet, &attached).await?;
+    let subnet = choose_subnet(&netlink, &options.name, options.subnet, &attached).await?.subnet;
     let view = ViewFile::new(&options.run_dir).load();
     let mut containers = BTreeMap::new();
     for (task, attached) in attached {
@@ -47,12 +47,12 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
         let routes = attached.routes_with_source(&view);
         containers.insert(task, Container { attached, mac_address, routes });
     }
-    // If the options do not contain this node's address, it is the source address of connections to other
-    // nodes.
+    // If the options do not contain this node's address, use the source address that connections to other
+    // nodes would have.
     let peers = view.networks.values().flat_map(|network| network.peers.values());
-    let peers: Vec<String> =
+    let peer_endpoints: Vec<String> =
         peers.map(|peer| SocketAddr::new(peer.address, VXLAN_PORT).to_string()).collect();
-    let node_address = options.node_address.or_else(|| match find_address(&peers) {
+    let node_address = options.node_address.or_else(|| match find_address(&peer_endpoints) {
         Some(IpAddr::V4(address)) => Some(address),
         _ => None,
     });
@@ -87,11 +87,13 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
     Ok(output)
 }
 
+/// Everything that the script is written from.
 struct Script {
     bridge: BridgeConfig,
     node_address: Option<Ipv4Addr>,
     /// MTU for packets to other nodes.
     underlay_mtu: u32,
+    /// The controllers' description of the cluster's networks, services and tasks.
     view: ClusterView,
     rules: Rules,
     networks: NetworkConfigs,
@@ -110,6 +112,20 @@ struct Container {
 impl Script {
     /// Writes the whole script.
     fn write(&self, output: &mut String) -> fmt::Result {
+        self.write_bridge(output)?;
+        self.write_networks(output)?;
+        for (task, container) in &self.containers {
+            self.write_container(output, *task, container)?;
+        }
+        writeln!(
+            output,
+            "\n# The packet filter.\nnft -f - <<'END'\n{}END",
+            self.rules.render(&self.bridge, ByteOrder::Correct)
+        )
+    }
+
+    /// Writes the first line of the script, and the commands that create the bridge and turn on forwarding.
+    fn write_bridge(&self, output: &mut String) -> fmt::Result {
         let BridgeConfig { name, subnet, .. } = &self.bridge;
         let gateway = subnet.gateway();
         writeln!(output, "#!/bin/sh -e\n# The bridge with the node's address.")?;
@@ -128,6 +144,11 @@ impl Script {
             writeln!(output, "{}", add_address_command(ipv6_of(gateway).into(), name))?;
             writeln!(output, "sysctl -qw net.ipv6.conf.all.forwarding=1")?;
         }
+        Ok(())
+    }
+
+    /// Writes the commands that configure the cluster's networks, with the routes to the other nodes.
+    fn write_networks(&self, output: &mut String) -> fmt::Result {
         for step in list_steps(&self.networks, &NetworkConfigs::default()) {
             match step {
                 Step::AddNetwork(vni, network) | Step::AddSecondTunnel(vni, network) => {
@@ -149,29 +170,22 @@ impl Script {
                 Step::RemoveNetwork(..) | Step::RemoveRoute(..) | Step::RemoveAddress(..) => {}
             }
         }
-        for (task, container) in &self.containers {
-            self.write_container(output, *task, container)?;
-        }
-        writeln!(
-            output,
-            "\n# The packet filter.\nnft -f - <<'END'\n{}END",
-            self.rules.render(&self.bridge, ByteOrder::Correct)
-        )
+        Ok(())
     }
 
     /// Writes the commands that configure a network, without the routes to its peers.
     fn write_network(&self, output: &mut String, vni: u32, network: &NetworkConfig) -> fmt::Result {
+        let bridge = &self.bridge.name;
         // In a network of the cluster, the node's own address is the network address of its subnet, which no
         // container has.
-        let name = &self.bridge.name;
         let address = network.node_subnet.network_address();
         writeln!(
             output,
             "\n# Network {vni}: {}; this node's part is {}.",
             network.subnet, network.node_subnet
         )?;
-        // A network on this node alone has no tunnel device. `remote ::` only selects IPv6:
-        // `write_peer_route` adds the addresses of the other nodes.
+        // A network has no tunnel if it is limited to this node, or if the node has no address. `remote ::`
+        // only selects IPv6. `write_peer_route` adds the addresses of the other nodes.
         let endpoint = match self.node_address {
             None => None,
             Some(_) if network.is_local => None,
@@ -182,36 +196,49 @@ impl Script {
             writeln!(output, "# The WireGuard device {WIREGUARD_DEVICE} is created by the agent.")?;
         }
         match endpoint {
-            None => write_node_addresses(output, address, network, name)?,
-            Some(endpoint) => {
-                let device = network.device_name(vni);
-                let group = self.bridge.tunnel_group();
-                let mtu = calculate_network_mtu(self.underlay_mtu, network.encrypted, network.ipv6);
-                writeln!(
-                    output,
-                    "ip link add {device} address {} group {group} mtu {mtu} type vxlan id {vni} {endpoint} \
-                     dstport {VXLAN_PORT} nolearning",
-                    format_mac_address(derive_mac_address(address))
-                )?;
-                writeln!(output, "ip link set {device} up")?;
-                write_node_addresses(output, address, network, &device)?;
-                let conf = format!("net.ipv4.conf.{device}");
-                writeln!(output, "sysctl -qw {conf}.rp_filter=2 {conf}.route_localnet=1")?;
-                // A network may have a second tunnel, which must not add the same rules again.
-                let is_main_tunnel =
-                    self.networks.get(&vni).is_some_and(|main| main.encrypted == network.encrypted);
-                if network.is_ingress && is_main_tunnel {
-                    for address in dual_stack_addresses(address, network.ipv6) {
-                        for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
-                            writeln!(output, "{}", rule.format_command())?;
-                        }
-                    }
-                }
-            }
+            None => write_node_addresses(output, address, network, bridge)?,
+            Some(endpoint) => self.write_tunnel(output, vni, network, &endpoint)?,
         }
         for address in dual_stack_addresses(address, network.ipv6) {
             let range = Cidr::of_subnet(network.subnet, address);
-            writeln!(output, "ip route replace {range} dev {name} src {address} scope link proto static")?;
+            writeln!(output, "ip route replace {range} dev {bridge} src {address} scope link proto static")?;
+        }
+        Ok(())
+    }
+
+    /// Writes the commands that create a network's VXLAN device. `endpoint` has the options of `ip` that say
+    /// how the device sends its packets.
+    fn write_tunnel(
+        &self,
+        output: &mut String,
+        vni: u32,
+        network: &NetworkConfig,
+        endpoint: &str,
+    ) -> fmt::Result {
+        let address = network.node_subnet.network_address();
+        let device = network.device_name(vni);
+        let group = self.bridge.tunnel_group();
+        let mtu = calculate_network_mtu(self.underlay_mtu, network.encrypted, network.ipv6);
+        writeln!(
+            output,
+            "ip link add {device} address {} group {group} mtu {mtu} type vxlan id {vni} {endpoint} \
+             dstport {VXLAN_PORT} nolearning",
+            format_mac_address(derive_mac_address(address))
+        )?;
+        writeln!(output, "ip link set {device} up")?;
+        write_node_addresses(output, address, network, &device)?;
+        let conf = format!("net.ipv4.conf.{device}");
+        writeln!(output, "sysctl -qw {conf}.rp_filter=2 {conf}.route_localnet=1")?;
+        // The ingress network, which carries connections to published ports, needs routing rules for replies.
+        // A plain network may have a second, encrypted tunnel to other sites, which must not add the same
+        // rules again.
+        let is_main_tunnel = self.networks.get(&vni).is_some_and(|main| main.encrypted == network.encrypted);
+        if network.is_ingress && is_main_tunnel {
+            for address in dual_stack_addresses(address, network.ipv6) {
+                for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
+                    writeln!(output, "{}", rule.format_command())?;
+                }
+            }
         }
         Ok(())
     }
@@ -260,6 +287,7 @@ impl Script {
                 output,
                 "{enter} ip route replace {to} via {gateway} dev {CONTAINER_INTERFACE} onlink src {source} proto static"
             )?;
+            // Queries to the DNS server, which has a loopback address, must leave the container too.
             if to == "default" && source.is_ipv4() {
                 writeln!(
                     output,

@@ -9,6 +9,9 @@
 //! | detach it | `begin_removal` | `release` |
 //!
 //! A task that ends on this node is *withdrawn* from the view at once, without waiting for the controllers.
+//!
+//! The *ingress network* carries the connections to *ingress ports*, which every node publishes. Such a port
+//! is *taken* if another process of this node listens on it.
 
 mod network_change;
 
@@ -41,7 +44,7 @@ pub(super) struct State {
     /// identifier).
     network_pools: BTreeMap<u32, AddressPool>,
     ports: PortAllocator<SocketBinder>,
-    /// Set if the programs of the machine are in another network namespace.
+    /// Set if the machine's other processes are in another network namespace.
     is_rootless: bool,
     /// Networks, services and tasks of the cluster, as the controllers reported them, without the `withdrawn`
     /// tasks.
@@ -50,7 +53,7 @@ pub(super) struct State {
     /// start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
     /// Tasks that get no new connections, because the path to their node is broken.
-    detours: UnreachableTasks,
+    unreachable_tasks: UnreachableTasks,
 }
 
 /// Former descriptions of the tasks that an update has changed or removed.
@@ -59,6 +62,17 @@ pub(super) struct FormerTasks {
     pub(super) tasks: Vec<TaskEndpoint>,
     /// Their addresses that are no longer reachable.
     pub(super) unreachable: BTreeSet<IpAddr>,
+}
+
+/// Network in which a container may have an IPv6 address. The derived order is the preference as the source
+/// of IPv6 connections to the outside: the fields are compared from the top, and `false` comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Ipv6Candidate {
+    is_ingress: bool,
+    is_internal: bool,
+    /// Set if the container's IPv4 source address is not in this network.
+    lacks_ipv4_source: bool,
+    vni: u32,
 }
 
 impl State {
@@ -74,7 +88,8 @@ impl State {
             ports.restore(*task, &attached.ports);
         }
         ports.restore_taken_ports(&view.taken_ports);
-        // After a start of the machine, the view has no services yet. The taken ports must last until it has.
+        // After a start of the machine, the view has no services yet. Treat the taken ports as published, so
+        // that they are not forgotten before the services arrive.
         let published = &list_ingress_ports(&view) | &view.taken_ports;
         let addresses = attached.values().map(|attached| attached.address);
         let node_pool =
@@ -88,7 +103,7 @@ impl State {
             is_rootless,
             view,
             withdrawn: BTreeMap::new(),
-            detours: UnreachableTasks::default(),
+            unreachable_tasks: UnreachableTasks::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);
@@ -105,17 +120,18 @@ impl State {
 
     /// Returns what the rules of the packet filter are computed from.
     pub(super) fn collect_inputs(&mut self, node: Option<NodeId>) -> Inputs {
-        let view = self.detours.avoid_broken_paths(&self.view);
+        let view = self.unreachable_tasks.avoid_broken_paths(&self.view);
         Inputs { node, subnet: self.node_pool.subnet(), view, attached: self.attached.clone() }
     }
 
     /// Returns the data that names are resolved from.
     pub(super) fn dns_data(&mut self) -> DnsData {
         let mut dns_data =
-            DnsData { view: self.detours.avoid_broken_paths(&self.view), ..DnsData::default() };
+            DnsData { view: self.unreachable_tasks.avoid_broken_paths(&self.view), ..DnsData::default() };
         let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
             let stack = self.find_stack(*task, attached);
+            // Containers do not reach each other through the ingress network, so no names are resolved in it.
             let networks: BTreeSet<u32> = attached
                 .addresses
                 .keys()
@@ -125,7 +141,9 @@ impl State {
                 .collect();
             for address in attached.all_addresses() {
                 dns_data.client_networks.insert(address, networks.clone());
-                dns_data.client_stacks.extend(stack.map(|stack| (address, stack.to_owned())));
+                if let Some(stack) = stack {
+                    dns_data.client_stacks.insert(address, stack.to_owned());
+                }
                 if !attached.links.is_empty() {
                     dns_data.client_links.insert(address, attached.links.clone());
                 }
@@ -155,50 +173,67 @@ impl State {
     pub(super) fn apply_update(&mut self, update: NetworkNews) -> FormerTasks {
         // Remember the tasks before the update. Withdrawn tasks are included, because connections may still
         // lead to them.
-        let mut healthy = self.view.tasks.clone();
-        let starting = self.view.starting_tasks.clone();
+        let mut healthy_before = self.view.tasks.clone();
+        let starting_before = self.view.starting_tasks.clone();
         for (id, task) in &self.withdrawn {
-            healthy.insert(*id, task.clone());
+            healthy_before.insert(*id, task.clone());
+            // An earlier update may have added the withdrawn task to the view again.
             self.view.tasks.remove(id);
         }
-        let has_networks = update.full
+        let changes_networks = update.full
             || !update.networks.is_empty()
             || !update.gone_networks.is_empty()
             || !update.peer_changes.is_empty();
-        let has_services = update.full || !update.services.is_empty() || !update.gone_services.is_empty();
+        let changes_services = update.full || !update.services.is_empty() || !update.gone_services.is_empty();
+
+        // A task stops being withdrawn in three cases: a full update replaces all tasks, the controllers have
+        // learned of its end, or it has moved to another node.
         if update.full {
             self.withdrawn.clear();
         }
-        let is_gone = |task: &TaskId| update.gone_tasks.contains(&task.to_string());
-        self.withdrawn.retain(|task, _| !is_gone(task));
+        self.withdrawn.retain(|id, _| !update.gone_tasks.contains(&id.to_string()));
         self.view.apply_update(update);
-        // A task that was moved is reachable on its new node.
-        let tasks = &self.view.tasks;
-        self.withdrawn.retain(|task, ended| tasks.get(task).is_none_or(|now| now.node == ended.node));
-        if has_networks {
+        let reported_tasks = &self.view.tasks;
+        self.withdrawn.retain(|id, ended| {
+            let has_moved = reported_tasks.get(id).is_some_and(|reported| reported.node != ended.node);
+            !has_moved
+        });
+
+        if changes_networks {
             self.update_pools();
         }
-        if has_services {
+        if changes_services {
             self.set_ingress_ports(&list_ingress_ports(&self.view));
         }
-        // Compare the tasks before and after the update.
-        let mut former = FormerTasks::default();
-        let mut reachable = BTreeSet::new();
-        for (before, after, is_healthy) in
-            [(&healthy, &self.view.tasks, true), (&starting, &self.view.starting_tasks, false)]
-        {
-            for (id, task) in list_changes(before, after) {
-                former.tasks.extend(before.get(&id).cloned());
-                if let Some(task) = task
-                    && (is_healthy || task.canary.is_some())
-                {
-                    reachable.extend(task.list_addresses());
-                }
+        self.list_former_tasks(&healthy_before, &starting_before)
+    }
+
+    /// Compares the healthy and the starting tasks before an update with those of the current view.
+    fn list_former_tasks(
+        &self,
+        healthy_before: &OrdMap<TaskId, TaskEndpoint>,
+        starting_before: &OrdMap<TaskId, TaskEndpoint>,
+    ) -> FormerTasks {
+        let mut tasks = Vec::new();
+        let mut still_reachable = BTreeSet::new();
+        for (id, now) in list_changes(healthy_before, &self.view.tasks) {
+            tasks.extend(healthy_before.get(&id).cloned());
+            if let Some(task) = now {
+                still_reachable.extend(task.list_addresses());
             }
         }
-        let addresses = former.tasks.iter().flat_map(TaskEndpoint::list_addresses);
-        former.unreachable = addresses.filter(|address| !reachable.contains(address)).collect();
-        former
+        for (id, now) in list_changes(starting_before, &self.view.starting_tasks) {
+            tasks.extend(starting_before.get(&id).cloned());
+            // Among the starting tasks, only a canary gets a share of its service's connections.
+            if let Some(task) = now
+                && task.canary.is_some()
+            {
+                still_reachable.extend(task.list_addresses());
+            }
+        }
+        let former_addresses = tasks.iter().flat_map(TaskEndpoint::list_addresses);
+        let unreachable = former_addresses.filter(|address| !still_reachable.contains(address)).collect();
+        FormerTasks { tasks, unreachable }
     }
 
     /// Stores the faults of the paths to other nodes. Returns whether they have changed.
@@ -208,11 +243,14 @@ impl State {
         has_changed
     }
 
-    /// Sets the node whose tasks get no connections because it is damaged. Returns whether it has changed.
+    /// Sets the node whose tasks get no new connections because its network cannot be repaired. Returns
+    /// whether the value has changed.
     pub(super) fn avoid_tasks_of(&mut self, node: Option<NodeId>) -> bool {
-        std::mem::replace(&mut self.detours.damaged_node, node) != node
+        std::mem::replace(&mut self.unreachable_tasks.damaged_node, node) != node
     }
 
+    /// Gives each network of the view a pool for this node's subnet. A new pool starts with the addresses
+    /// that attachments already have.
     fn update_pools(&mut self) {
         let attached = &self.attached;
         let incomplete = &self.incomplete;
@@ -225,24 +263,28 @@ impl State {
                 let addresses = all.filter_map(|attached| attached.addresses.get(vni).copied());
                 AddressPool::new(network.node_subnet, addresses)
             });
+            // Containers on other nodes can have addresses of this node's subnet. The pool must not hand
+            // these out.
             pool.set_lent(network.peers.values().flat_map(|peer| &peer.fixed_addresses).copied());
         }
     }
 
     fn set_ingress_ports(&mut self, published: &BTreeSet<NodePort>) {
-        self.ports.set_ingress_ports(published, self.prepare_listing());
+        self.ports.set_ingress_ports(published, self.create_port_lister());
         self.view.taken_ports = self.ports.list_taken_ports();
     }
 
-    /// Checks the ports without a reservation again. Returns whether other programs keep different ones now.
+    /// Tries again to reserve the ingress ports that have no reservation. Returns whether the set of taken
+    /// ports has changed.
     pub(super) fn check_ports(&mut self) -> bool {
-        self.ports.retry_ingress_ports(self.prepare_listing());
+        self.ports.retry_ingress_ports(self.create_port_lister());
         let previous = std::mem::replace(&mut self.view.taken_ports, self.ports.list_taken_ports());
         previous != self.view.taken_ports
     }
 
-    /// Returns a function that lists the ports at which programs of the machine listen.
-    fn prepare_listing(&self) -> impl FnOnce() -> BTreeSet<NodePort> + use<> {
+    /// Returns a function that lists the ports on which the machine's processes listen. The allocator calls
+    /// it only if it needs the list.
+    fn create_port_lister(&self) -> impl FnOnce() -> BTreeSet<NodePort> + use<> {
         let is_rootless = self.is_rootless;
         let gateway = self.node_pool.subnet().gateway();
         // A rootless agent cannot see the machine's sockets.
@@ -258,10 +300,14 @@ impl State {
         options: &AttachOptions<'_>,
     ) -> Result<Attachment, NetworkError> {
         let ports = self.ports.allocate(task, options.ports)?;
-        // Other nodes know the addresses of a task that has ended and starts again.
-        let previous = self.withdrawn.get(&task).map(|endpoint| endpoint.addresses.clone());
-        let previous = options.arriving.cloned().or(previous);
-        match self.allocate_addresses(netns, options, &previous.unwrap_or_default()) {
+        // A task keeps its addresses if possible, because other nodes already know them. This concerns a task
+        // that arrives by live migration, and a task that has ended and starts again.
+        let previous_addresses = match (options.arriving, self.withdrawn.get(&task)) {
+            (Some(addresses), _) => addresses.clone(),
+            (None, Some(endpoint)) => endpoint.addresses.clone(),
+            (None, None) => BTreeMap::new(),
+        };
+        match self.allocate_addresses(netns, options, &previous_addresses) {
             Ok(attached) => {
                 let attached = Attachment { ports, ..attached };
                 self.incomplete.insert(task, attached.clone());
@@ -283,10 +329,11 @@ impl State {
         options: &AttachOptions<'_>,
         previous: &BTreeMap<u32, Ipv4Addr>,
     ) -> Result<Attachment, NetworkError> {
-        // Connections to the outside use the first address, which never belongs to the ingress network.
-        let mut first = None;
+        // The source address of connections to the outside is the first one allocated. It never belongs to
+        // the ingress network, which is sorted last.
+        let mut source_address = None;
         if options.networks.iter().all(|(name, _)| *name == INGRESS_NETWORK) {
-            first = Some(
+            source_address = Some(
                 self.node_pool.allocate_next().ok_or(NetworkError::NoFreeAddress(self.node_pool.subnet()))?,
             );
         }
@@ -294,17 +341,17 @@ impl State {
         for network in self.sort_by_preference(options.networks) {
             match self.allocate_preferring_previous(network, previous) {
                 Ok((vni, address)) => {
-                    first.get_or_insert(address);
+                    source_address.get_or_insert(address);
                     allocated.insert(vni, address);
                 }
                 Err(error) => {
-                    self.release_addresses(first, &allocated);
+                    self.release_addresses(source_address, &allocated);
                     return Err(error);
                 }
             }
         }
-        // An address always exists: one of the node's subnet, or of the first network.
-        let mut attached = Attachment::new(netns, first.unwrap_or(Ipv4Addr::UNSPECIFIED));
+        // The fallback is never used, because the task has an address in the node's subnet or in a network.
+        let mut attached = Attachment::new(netns, source_address.unwrap_or(Ipv4Addr::UNSPECIFIED));
         attached.dns = options.dns.iter().filter_map(|server| server.parse().ok()).collect();
         options.dns_search.clone_into(&mut attached.dns_search);
         attached.set_links(options.links);
@@ -336,26 +383,30 @@ impl State {
     /// Returns the VNIs of the networks where a container has an IPv6 address as well. The first one provides
     /// the source address for IPv6 connections to the outside, if possible in the same network as for IPv4.
     fn ipv6_networks(&self, attached: &Attachment) -> Vec<u32> {
-        let networks = attached.addresses.iter().filter_map(|(vni, address)| {
-            let network = self.view.networks.get(vni)?;
-            // The lowest rank comes first. The ingress network and internal networks come last, and the
-            // network of the IPv4 source address comes before others.
-            let rank =
-                (network.name == INGRESS_NETWORK, network.internal, *address != attached.address, *vni);
-            (network.ipv6 || network.name == INGRESS_NETWORK).then_some(rank)
-        });
-        let mut networks: Vec<_> = networks.collect();
-        networks.sort_unstable();
+        let mut candidates = Vec::new();
+        for (vni, address) in &attached.addresses {
+            let Some(network) = self.view.networks.get(vni) else { continue };
+            let is_ingress = network.name == INGRESS_NETWORK;
+            if network.ipv6 || is_ingress {
+                candidates.push(Ipv6Candidate {
+                    is_ingress,
+                    is_internal: network.internal,
+                    lacks_ipv4_source: *address != attached.address,
+                    vni: *vni,
+                });
+            }
+        }
         // Published ports of a container with IPv6 are reachable by IPv6 as well, but the ingress network
         // alone gives a container no IPv6 address.
-        if networks.first().is_none_or(|(ingress, ..)| *ingress) {
+        if candidates.iter().all(|candidate| candidate.is_ingress) {
             return Vec::new();
         }
-        networks.into_iter().map(|(.., vni)| vni).collect()
+        candidates.sort_unstable();
+        candidates.into_iter().map(|candidate| candidate.vni).collect()
     }
 
-    /// Sorts networks by preference for connections to the outside, which are impossible from internal
-    /// networks.
+    /// Sorts networks by their preference as the source of connections to the outside: ordinary networks,
+    /// then internal networks, which allow no such connections, and then the ingress network.
     fn sort_by_preference<'a>(&self, networks: &[RequestedNetwork<'a>]) -> Vec<RequestedNetwork<'a>> {
         let mut networks = networks.to_vec();
         networks.sort_by_key(|(name, _)| {
@@ -373,18 +424,19 @@ impl State {
         let found = self.view.find_network(name).map(|(vni, network)| (vni, network.subnet));
         let (vni, subnet) = found.ok_or_else(|| NetworkError::UnknownNetwork(name.to_owned()))?;
         let pool = self.network_pools.get_mut(&vni);
-        let address = pool.and_then(|pool| match requested {
-            Some(requested) => pool.allocate_specific(requested).then_some(requested),
-            None => pool.allocate_next(),
-        });
-        let address = address.ok_or_else(|| match (requested, self.network_pools.get(&vni)) {
-            (Some(address), _) => NetworkError::AddressUnavailable(address, name.to_owned()),
-            (None, pool) => {
-                let subnet = pool.map_or(subnet, AddressPool::subnet);
-                NetworkError::NetworkFull { network: name.to_owned(), subnet }
+        if let Some(address) = requested {
+            let is_allocated = pool.is_some_and(|pool| pool.allocate_specific(address));
+            if !is_allocated {
+                return Err(NetworkError::AddressUnavailable(address, name.to_owned()));
             }
-        })?;
-        Ok((vni, address))
+            return Ok((vni, address));
+        }
+        let network_full = |subnet| NetworkError::NetworkFull { network: name.to_owned(), subnet };
+        let Some(pool) = pool else { return Err(network_full(subnet)) };
+        match pool.allocate_next() {
+            Some(address) => Ok((vni, address)),
+            None => Err(network_full(pool.subnet())),
+        }
     }
 
     /// Releases addresses in the cluster's networks, and `address` if it belongs to the node's own subnet.
@@ -406,7 +458,8 @@ impl State {
         self.attached.insert(task, attached);
     }
 
-    /// Makes a task reachable again that had ended and has started again. Returns whether it was not.
+    /// Puts a withdrawn task back into the view after it has started again. Returns `false` if the task is
+    /// not attached or was not withdrawn.
     pub(super) fn restore_endpoint(&mut self, task: TaskId) -> bool {
         let Some(attached) = self.attached.get(&task) else { return false };
         let Some(endpoint) = self.withdrawn.remove(&task) else { return false };
@@ -415,20 +468,27 @@ impl State {
         true
     }
 
-    /// Begins to remove the attachment of a task, and returns it. The task is no longer reachable, whatever
-    /// the controllers report. Also returns attachments that are incomplete, because an earlier call has
-    /// failed or was cancelled. Returns `None` if nothing of the task is left.
+    /// Begins to remove the attachment of a task, and returns the attachment. The task is withdrawn, unless
+    /// the controllers report it on another node than `node`, which is this node.
+    ///
+    /// Also returns an attachment that is incomplete because an earlier call has failed or was cancelled.
+    /// Returns `None` if nothing of the task is left.
     pub(super) fn begin_removal(&mut self, task: TaskId, node: Option<NodeId>) -> Option<Attachment> {
         if let Some(attached) = self.attached.remove(&task) {
-            // After a move, or a failed one, the task stays reachable on the other node.
-            let is_elsewhere =
-                self.view.tasks.get(&task).zip(node).is_some_and(|(known, node)| known.node != node);
-            let endpoint = if is_elsewhere { None } else { self.view.tasks.remove(&task) };
-            let starting = self.view.starting_tasks.get_mut(&task);
-            if let Some(starting) = starting.filter(|known| node.is_none_or(|node| known.node == node)) {
+            // After a live migration, or a failed one, the task stays reachable on the other node.
+            let is_elsewhere = |known: &TaskEndpoint| node.is_some_and(|node| known.node != node);
+            if !self.view.tasks.get(&task).is_some_and(is_elsewhere)
+                && let Some(endpoint) = self.view.tasks.remove(&task)
+            {
+                self.withdrawn.insert(task, endpoint);
+            }
+            // A starting task only gets connections of its service while it has a share as a canary, so end
+            // that share.
+            if let Some(starting) = self.view.starting_tasks.get_mut(&task)
+                && !is_elsewhere(starting)
+            {
                 starting.canary = None;
             }
-            self.withdrawn.extend(endpoint.map(|endpoint| (task, endpoint)));
             self.incomplete.insert(task, attached);
         }
         self.incomplete.get(&task).cloned()

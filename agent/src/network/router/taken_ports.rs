@@ -1,5 +1,6 @@
-//! Does not publish an ingress port on this node while another process listens on it, and stores these ports
-//! for the next agent process.
+//! Keeps the *taken ports* up to date, and stores them for the next agent process. A taken port is a port
+//! that every node should publish, but on which another process of this node listens. This node does not
+//! publish it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,9 +17,9 @@ use crate::network::ports::NodePort;
 /// Interval between checks of the ports that the agent could not reserve.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Loads the ports that programs had when the previous agent process ended.
+/// Loads the ports that were taken when the previous agent process ended.
 pub(super) fn load_taken_ports(file: &Path) -> BTreeSet<NodePort> {
-    // Without a readable file, only the programs that listen already keep their ports.
+    // Without a readable file, a port becomes taken only once a process is found listening on it.
     fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
@@ -30,16 +31,25 @@ impl Router {
             self.publish_taken_ports();
             wait_for_tick(CHECK_INTERVAL).await;
             let has_changed = self.state.lock().check_ports();
-            if has_changed && let Err(error) = self.apply_firewall_rules().await.and(self.save_view()) {
+            if !has_changed {
+                continue;
+            }
+            let filtered = self.apply_firewall_rules().await;
+            let saved = self.save_view();
+            if let Err(error) = filtered.and(saved) {
                 tracing::warn!(%error, "cannot change the published ports; retrying soon");
             }
         }
     }
 
-    /// Reports and stores the ports that programs keep, if they have changed.
+    /// Sends the taken ports to their watchers and stores them in the file, if they have changed.
     pub(super) fn publish_taken_ports(&self) {
         let ports = self.state.lock().view().taken_ports.clone();
-        if !self.taken_ports.send_if_modified(|known| std::mem::replace(known, ports.clone()) != ports) {
+        let has_changed = self.taken_ports.send_if_modified(|known| {
+            let previous = std::mem::replace(known, ports.clone());
+            previous != ports
+        });
+        if !has_changed {
             return;
         }
         tracing::info!(

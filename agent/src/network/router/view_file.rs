@@ -1,9 +1,10 @@
 //! Stores the view (the controllers' description of the networks) for the next agent process: a snapshot of
 //! the whole view, and a journal of the changes since.
 //!
-//! The first line of the journal is the checksum of the whole view. So a journal is ignored after that view
-//! was replaced, also by a version that knows no journal. Each further line is one change. Both files are in
-//! the run directory, which does not survive a restart of the machine, so they need no fsync.
+//! The first line of the journal is the checksum of the snapshot that it belongs to. So the journal is
+//! ignored once the snapshot is replaced, even if an agent version that knows no journal has replaced it.
+//! Each further line is one change. Both files are in the run directory, which does not survive a restart of
+//! the machine, so they need no fsync.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,8 +18,8 @@ use crate::network::view::{ClusterView, ViewChange};
 /// Names of the files.
 const WHOLE_VIEW: &str = "networks.json";
 const JOURNAL: &str = "networks.journal";
-/// Size to which the journal may always grow. Otherwise it grows to the size of the whole view, so that
-/// writing that again costs no more than the changes did.
+/// Lowest limit for the size of the journal. If the snapshot is larger, its size is the limit, so that
+/// writing a new snapshot costs no more than the changes did.
 const MIN_JOURNAL_BYTES: usize = 64 << 10;
 
 /// Files of the view.
@@ -28,12 +29,12 @@ pub(super) struct ViewFile {
     /// View that the files contain; `None` before the first write, and after a failed one.
     stored: Option<ClusterView>,
     /// Bytes by which the journal may still grow.
-    room: usize,
+    journal_bytes_left: usize,
 }
 
 impl ViewFile {
     pub(super) fn new(directory: &Path) -> Self {
-        ViewFile { directory: directory.to_owned(), stored: None, room: 0 }
+        ViewFile { directory: directory.to_owned(), stored: None, journal_bytes_left: 0 }
     }
 
     /// Loads the latest view that an agent process stored since the machine was started. Without one, the
@@ -45,7 +46,9 @@ impl ViewFile {
         if let Some(changes) = journal.strip_prefix(format_header(&whole).as_bytes()) {
             // The last change is incomplete if the agent was killed while it wrote it.
             let changes = serde_json::Deserializer::from_slice(changes).into_iter::<ViewChange>();
-            changes.map_while(Result::ok).for_each(|change| change.apply_to(&mut view));
+            for change in changes.map_while(Result::ok) {
+                change.apply_to(&mut view);
+            }
         }
         view
     }
@@ -56,22 +59,26 @@ impl ViewFile {
         Ok(())
     }
 
+    /// Appends the change to the journal if possible. Otherwise writes a new snapshot and starts a new
+    /// journal: on the first write, after a failed write, if the journal is full, or if a `ViewChange` cannot
+    /// express the change.
     fn write(&mut self, view: &ClusterView) -> io::Result<()> {
         let journal = self.directory.join(JOURNAL);
+        // `stored` stays `None` until `save` has seen this write succeed.
         if let Some(change) = self.stored.take().and_then(|stored| ViewChange::between(&stored, view)) {
             if change == ViewChange::default() {
                 return Ok(());
             }
             let mut line = serde_json::to_vec(&change)?;
             line.push(b'\n');
-            if let Some(room) = self.room.checked_sub(line.len()) {
-                self.room = room;
+            if line.len() <= self.journal_bytes_left {
+                self.journal_bytes_left -= line.len();
                 return File::options().append(true).open(journal)?.write_all(&line);
             }
         }
         let whole = serde_json::to_vec(view)?;
         write_atomically(&self.directory.join(WHOLE_VIEW), &whole, 0o600, Durability::None)?;
-        self.room = whole.len().max(MIN_JOURNAL_BYTES);
+        self.journal_bytes_left = whole.len().max(MIN_JOURNAL_BYTES);
         write_atomically(&journal, format_header(&whole).as_bytes(), 0o600, Durability::None)
     }
 }

@@ -1,5 +1,8 @@
-//! Elements and chains of the table that change while the agent runs, and their text for `nft`.
-//! `filter/nftables.rs` encodes the same things for netlink.
+//! Elements and chains of the agent's nftables table that change while the agent runs, and their text for
+//! `nft`. `filter/nftables.rs` encodes the same things for netlink.
+//!
+//! A *target* is the address of a task to which a load-balancing chain sends connections. The targets of all
+//! chains are in one map, whose keys are numbers. Each chain counts through its own range of these numbers.
 
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
@@ -19,7 +22,7 @@ pub(in crate::network) enum Field {
     Range(Cidr),
     Protocol(Protocol),
     Port(u16),
-    /// First and last port, beside a `Range`.
+    /// First and last port of a range. Used in the keys that also have a `Range`.
     Ports(u16, u16),
     MacAddress([u8; 6]),
     /// Packet mark, or position of a target.
@@ -52,7 +55,8 @@ impl Key {
     }
 }
 
-/// Value of an element. If several values are needed for one key, the greatest one counts.
+/// Value of an element. If several values are needed for one key, the greatest one wins, so the order of the
+/// variants matters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::network) enum Value {
     /// The element of a set has no value.
@@ -102,9 +106,9 @@ pub(in crate::network) struct Selection {
 pub(in crate::network) enum Change {
     DeleteElement(Key),
     AddChain(Chain),
-    /// Replace the rules of a chain: the rules that select a target, and a rule that drops. A packet that
-    /// meets a transaction may find the old rule without its target. Dropping it makes the sender retry,
-    /// whereas a rejection would report that the service is down.
+    /// Replace the rules of a chain: the rules that select a target, and a final rule that drops. A packet
+    /// that arrives during a transaction may run the old rule, whose target is gone, and so reach the final
+    /// rule. Dropping it makes the sender retry, whereas a rejection would report that the service is down.
     SetRules(Chain, Vec<Selection>),
     AddElement(Key, Value),
     DeleteChain(Chain),

@@ -2,8 +2,13 @@
 //! object is an `Owner`, and each map element or load-balancing target that it requires is a `Need`.
 //! `rules.rs` counts the needs, and changes the table when one appears or disappears.
 //!
-//! No need depends on other tasks or nodes, so a change of one of them is planned without looking at the
-//! rest. `render_table` in `table.rs` explains the sets and maps that are named here.
+//! The needs of a task do not depend on other tasks, so a change of one task is planned without looking at
+//! the rest. `render_sets` in `table.rs` explains the sets and maps that are named here.
+//!
+//! * The *ingress network* carries the connections to the ports that every node publishes.
+//! * Such a port is *taken* if another process of this node listens on it. This node then does not publish
+//!   it.
+//! * A *canary* is a task of a rollout that gets only a percentage of its service's connections.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,8 +34,10 @@ pub(in crate::network) struct Inputs {
     pub(in crate::network) node: Option<NodeId>,
     /// Subnet for containers that are in no network of the cluster.
     pub(in crate::network) subnet: Subnet,
-    /// The view, without the tasks that broken paths cut off.
+    /// The cluster's networks, services and tasks. Tasks behind a broken path to their node are listed as
+    /// starting, so that they get no new connections.
     pub(in crate::network) view: ClusterView,
+    /// Addresses and ports of the containers on this node.
     pub(in crate::network) attached: OrdMap<TaskId, Attachment>,
 }
 
@@ -76,17 +83,20 @@ impl Inputs {
     /// Returns the owners whose needs may be different in `next`.
     pub(super) fn list_changed_owners(&self, next: &Inputs) -> BTreeSet<Owner> {
         let Some(change) = ViewChange::between(&self.view, &next.view) else {
+            // Something has changed that may concern every owner, such as the settings of a network.
             return &self.list_owners() | &next.list_owners();
         };
         let mut owners: BTreeSet<Owner> = change.list_tasks().into_iter().map(Owner::Task).collect();
         owners.extend(list_changes(&self.attached, &next.attached).iter().map(|(id, _)| Owner::Task(*id)));
         owners.extend(change.peers.iter().map(|((vni, node), _)| Owner::Peer(*vni, *node)));
         let services: BTreeSet<ServiceId> = change.services.iter().map(|(id, _)| *id).collect();
+        // The needs of a task depend on the ports and virtual IPs of its service.
         if !services.is_empty() {
             let tasks = next.view.tasks.iter().chain(&next.view.starting_tasks);
             let tasks = tasks.filter(|(_, task)| services.contains(&task.service));
             owners.extend(tasks.map(|(id, _)| Owner::Task(*id)));
         }
+        // A canary is only used while the path to its node works.
         if !change.peers.is_empty() || self.view.path_faults != next.view.path_faults {
             let canaries = next.view.starting_tasks.iter().filter(|(_, task)| task.canary.is_some());
             owners.extend(canaries.map(|(id, _)| Owner::Task(*id)));
@@ -145,9 +155,9 @@ impl Inputs {
         needs.list
     }
 
-    /// Returns the ports of a service that this node publishes: the published port, its protocol, and the
-    /// port of the container.
-    fn list_ports(&self, service: &Service) -> Vec<(u16, Protocol, u16)> {
+    /// Returns the ports of a service that this node publishes, which excludes the taken ports. Each entry
+    /// has the published port, its protocol, and the port of the container.
+    fn list_published_ports(&self, service: &Service) -> Vec<(u16, Protocol, u16)> {
         service
             .list_ports()
             .filter(|(published, protocol, _)| !self.view.taken_ports.contains(&(*protocol, *published)))
@@ -162,12 +172,14 @@ struct Needs<'a> {
 }
 
 impl Needs<'_> {
+    /// Adds an element to a set or map. `ipv6` selects the variant whose name ends with `6`. It is `false`
+    /// for sets that have no such variant.
     fn add_element(&mut self, set: &'static str, ipv6: bool, key: &[Field], value: Value) {
         self.list.push(Need::Element(Key::new(set, ipv6, key), value));
     }
 
-    /// Makes the element `key` of a map lead to a chain, and the chain to a task. A canary alone needs no
-    /// chain.
+    /// Makes the element `key` of a map lead to a chain, and the chain to the address `target` of a task. A
+    /// canary only joins the chain if other tasks have created it.
     fn add_target(
         &mut self,
         map: &'static str,
@@ -177,15 +189,18 @@ impl Needs<'_> {
         target: IpAddr,
     ) {
         if let Some(share) = task.canary {
-            // It gets its share also on nodes that prefer their own tasks.
-            let chains = [false, true].map(|is_local| Chain { is_local, ..chain });
-            self.list.extend(chains.map(|chain| Need::Canary(chain, share.percent, target)));
+            // A node that prefers its own tasks uses the local chain. The canary joins both chains, so that
+            // it gets its share there too.
+            for is_local in [false, true] {
+                self.list.push(Need::Canary(Chain { is_local, ..chain }, share.percent, target));
+            }
         } else {
             self.add_element(map, chain.ipv6, key, Value::Goto(chain));
             self.list.push(Need::Target(chain, target));
         }
     }
 
+    /// Adds the subnets of the node and of its networks, and says which of them may connect to each other.
     fn add_networks(&mut self) {
         let Inputs { subnet, view, .. } = self.inputs;
         for subnet in view.networks.values().map(|network| network.subnet).chain([*subnet]) {
@@ -196,9 +211,9 @@ impl Needs<'_> {
         let range = Field::Range(Cidr::of_subnet(*subnet, subnet.network_address().into()));
         self.add_element("connected_subnets", false, &[range, range], Value::Member);
         for network in view.networks.values() {
-            for own in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
-                let ipv6 = own.is_ipv6();
-                let range = Field::Range(Cidr::of_subnet(network.subnet, own));
+            for node_address in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
+                let ipv6 = node_address.is_ipv6();
+                let range = Field::Range(Cidr::of_subnet(network.subnet, node_address));
                 // Containers do not reach each other through the ingress network, which only carries
                 // connections to published ports.
                 if network.name != INGRESS_NETWORK {
@@ -207,7 +222,7 @@ impl Needs<'_> {
                         "node_addresses",
                         ipv6,
                         &[range],
-                        Value::Data(vec![Field::Address(own)]),
+                        Value::Data(vec![Field::Address(node_address)]),
                     );
                 }
                 if network.internal {
@@ -217,6 +232,8 @@ impl Needs<'_> {
         }
     }
 
+    /// Adds what another node in a network needs: permission to send tunnel packets and, in the ingress
+    /// network, the translations and marks for connections to published ports.
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
         // Unencrypted tunnel packets are accepted only from peers with a plain path, because anybody could
         // send them with the address of a node in another site. Packets between nodes use IPv4 only.
@@ -226,24 +243,35 @@ impl Needs<'_> {
         if network.name != INGRESS_NETWORK {
             return;
         }
-        for address in peer.addresses.iter().chain([&peer.address]) {
-            // Tasks that were moved to the node are outside of its subnet.
-            let moved = peer.fixed_addresses.iter().filter(|task| !peer.subnet.contains(**task));
-            let moved = moved
-                .flat_map(|task| both_addresses(*task))
-                .filter(|task| task.is_ipv6() == address.is_ipv6());
-            for tasks in moved.map(Cidr::host).chain([Cidr::of_subnet(peer.subnet, *address)]) {
-                let key = [Field::Address(*address), Field::Range(tasks)];
-                self.add_element("hairpin_clients", address.is_ipv6(), &key, Value::Member);
-            }
-        }
+        self.add_hairpin_clients(peer);
         // The peer may accept connections to published ports, and forward them to tasks of this node. The
         // peer's mark routes the replies back through the peer.
         let key = [Field::MacAddress(derive_mac_address(peer.subnet.network_address()))];
         let mark = calculate_origin_mark(network.subnet, peer.subnet);
+        // The peer's number, which is in the upper bits of the mark, is also its conntrack zone. The zone
+        // keeps apart connections that a client opens through different nodes from the same source port.
         let zone = (mark >> ORIGIN_MASK.trailing_zeros()) as u16;
         self.add_element("origin_marks", false, &key, Value::Data(vec![Field::Number(mark)]));
         self.add_element("origin_zones", false, &key, Value::Data(vec![Field::Zone(zone)]));
+    }
+
+    /// Adds each pair of an address of a peer and the addresses of its tasks. The peer itself may connect to
+    /// a port that this node publishes, and be led to one of its own tasks. It would drop a packet with its
+    /// own source address, so the table masquerades such connections.
+    fn add_hairpin_clients(&mut self, peer: &PeerNode) {
+        for client in peer.addresses.iter().chain([&peer.address]) {
+            // Tasks that were moved to the peer keep their addresses, which are outside of its subnet.
+            let moved_tasks = peer
+                .fixed_addresses
+                .iter()
+                .filter(|address| !peer.subnet.contains(**address))
+                .flat_map(|address| both_addresses(*address))
+                .filter(|address| address.is_ipv6() == client.is_ipv6());
+            for tasks in moved_tasks.map(Cidr::host).chain([Cidr::of_subnet(peer.subnet, *client)]) {
+                let key = [Field::Address(*client), Field::Range(tasks)];
+                self.add_element("hairpin_clients", client.is_ipv6(), &key, Value::Member);
+            }
+        }
     }
 
     fn add_metadata_block(&mut self, attached: &Attachment) {
@@ -258,7 +286,7 @@ impl Needs<'_> {
     /// overrides that with `Value::Absent`.
     fn add_service(&mut self, service: &Service) {
         if self.inputs.view.find_network(INGRESS_NETWORK).is_some() {
-            for (published, protocol, _) in self.inputs.list_ports(service) {
+            for (published, protocol, _) in self.inputs.list_published_ports(service) {
                 if protocol == Protocol::Tcp {
                     self.add_element("idle_ports", false, &[Field::Port(published)], Value::Member);
                 }
@@ -269,10 +297,18 @@ impl Needs<'_> {
     /// Makes the virtual IPs of a service lead to one of its tasks.
     fn add_virtual_ips(&mut self, service: &Service, task: &TaskEndpoint) {
         let view = &self.inputs.view;
-        let networks =
-            service.networks.iter().filter(|(vni, _)| !service.dnsrr && view.networks.contains_key(vni));
-        for (vni, member) in networks {
-            for (virtual_ip, target) in both_addresses(member.address).zip(view.task_addresses(task, *vni)) {
+        // The name of a `dnsrr` service resolves directly to its tasks, so its virtual IPs are unused.
+        if service.dnsrr {
+            return;
+        }
+        for (vni, service_network) in
+            service.networks.iter().filter(|(vni, _)| view.networks.contains_key(vni))
+        {
+            // Both iterators yield IPv4 first. `zip` leaves out the IPv6 virtual IP if the task has no IPv6
+            // address.
+            for (virtual_ip, target) in
+                both_addresses(service_network.address).zip(view.task_addresses(task, *vni))
+            {
                 let entrance = Entrance::VirtualIp(*vni);
                 let ipv6 = target.is_ipv6();
                 let chain = Chain { service: task.service, entrance, ipv6, is_local: false };
@@ -289,25 +325,34 @@ impl Needs<'_> {
         let is_local = service.local && Some(task.node) == inputs.node;
         for address in inputs.view.task_addresses(task, vni) {
             let ipv6 = address.is_ipv6();
+            // A container answers UDP packets from the source address of its default route, so UDP packets
+            // must be sent to that address (`udp.rs`). Only the container's own node knows it.
             let answering = attached.and_then(|attached| find_answering_address(attached, vni, address));
-            // Tasks of this node also answer the packets that other nodes accept at a port that is taken
-            // here.
+            // Other nodes send UDP packets to the task's ingress address, and this element translates them.
+            // It considers taken ports too, because other nodes still publish these.
             if let Some(answering) = answering
                 && service.list_ports().any(|(_, protocol, _)| protocol == Protocol::Udp)
             {
                 let value = Value::Data(vec![Field::Address(answering)]);
                 self.add_element("udp_addresses", ipv6, &[Field::Address(address)], value);
             }
-            for (published, protocol, port) in inputs.list_ports(service) {
+            for (published, protocol, port) in inputs.list_published_ports(service) {
                 let chain =
                     Chain { service: task.service, entrance: Entrance::Port(protocol, port), ipv6, is_local };
                 let key = [Field::Protocol(protocol), Field::Port(published)];
-                let target = if protocol == Protocol::Udp { answering.unwrap_or(address) } else { address };
-                self.add_target("ingress", &key, chain, task, target);
                 if protocol == Protocol::Udp {
-                    self.list.extend([address, target].map(|target| Need::UdpTarget(published, target)));
-                } else if task.canary.is_none() {
-                    self.add_element("idle_ports", false, &[Field::Port(published)], Value::Absent);
+                    let target = answering.unwrap_or(address);
+                    self.add_target("ingress", &key, chain, task, target);
+                    // Conntrack entries that lead to either address are still valid.
+                    self.list.push(Need::UdpTarget(published, address));
+                    self.list.push(Need::UdpTarget(published, target));
+                } else {
+                    self.add_target("ingress", &key, chain, task, address);
+                    // The port now has a task, so it is not idle. A canary alone gets no connections, and
+                    // does not count.
+                    if task.canary.is_none() {
+                        self.add_element("idle_ports", false, &[Field::Port(published)], Value::Absent);
+                    }
                 }
             }
         }
@@ -330,6 +375,7 @@ impl Needs<'_> {
                         let key = [Field::Address(host_ip.into()), protocol, published];
                         self.add_element("published_on", false, &key, target);
                     }
+                    // A port on a single address of the node is an IPv4 port.
                     Some(_) => {}
                 }
             }

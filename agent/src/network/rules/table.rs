@@ -33,8 +33,24 @@ const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 /// * `oifname` of the bridge selects packets to addresses without a container. Each network as a whole is
 ///   routed to the bridge, and each container has a more specific route.
 /// * If the rules of `GUARD_CHAIN` are missing, another program has flushed the table.
-///
-/// The sets and maps contain (those for IPv6 end with `6`):
+/// * `iifgroup` and `oifgroup` select links by their group. `{group}` contains the links to containers, and
+///   `{tunnels}` the tunnels to other nodes.
+pub(super) fn render_table(bridge: &BridgeConfig) -> String {
+    let name = &bridge.name;
+    let body = [
+        render_sets(),
+        render_tunnel_chains(bridge),
+        render_isolation_chains(bridge),
+        render_rejection_chains(bridge),
+        render_destination_nat(bridge),
+        render_source_nat(bridge),
+    ]
+    .concat();
+    let delete_old_table = delete_table_command(name);
+    format!("{delete_old_table}table inet {name} {{\n{body}}}\n")
+}
+
+/// Declares the sets and maps. The names of those for IPv6 end with `6`. They contain:
 ///
 /// * `peers`: addresses of the other nodes of this site
 /// * `container_subnets`: subnets of all networks that the node routes
@@ -57,25 +73,9 @@ const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
 ///   addresses; `limited_on` and `allowed_on` are for ports on a single address of the node
-pub(super) fn render_table(bridge: &BridgeConfig) -> String {
-    let BridgeConfig { name, subnet, dns_port, group, guarded_ports } = bridge;
-    // Interface groups: `group` contains the links to containers, and `tunnels` the tunnels to other nodes.
-    let gateway = subnet.gateway();
-    let tunnels = bridge.tunnel_group();
-    let gateway6 = ipv6_of(gateway);
-    let shift = ORIGIN_MASK.trailing_zeros();
-    let mark_reply = format!("meta mark set ct mark >> {shift} meta mark set meta mark or {REPLY_MARK:#x}");
-    // Containers must not reach these ports of the node.
-    let guarded_ports: Vec<String> = guarded_ports.iter().map(u16::to_string).collect();
-    let drop_guarded = match guarded_ports.as_slice() {
-        [] => String::new(),
-        ports => format!("tcp dport {{ {} }} drop", ports.join(", ")),
-    };
+fn render_sets() -> String {
     format!(
-        "table inet {name}
-delete table inet {name}
-table inet {name} {{
-  set peers {{ type ipv4_addr; }}
+        "  set peers {{ type ipv4_addr; }}
   set container_subnets {{ type ipv4_addr; flags interval; }}
   set connected_subnets {{ type ipv4_addr . ipv4_addr; flags interval; }}
   set internal_subnets {{ type ipv4_addr; flags interval; }}
@@ -109,7 +109,17 @@ table inet {name} {{
   map node_addresses {{ type ipv4_addr : ipv4_addr; flags interval; }}
   map node_addresses6 {{ type ipv6_addr : ipv6_addr; flags interval; }}
 
-  # No connection tracking for tunnel packets: the connections inside them are tracked. Packets of encrypted networks
+"
+    )
+}
+
+/// Renders the chains that accept tunnel packets only from other nodes, and exempt them from connection
+/// tracking.
+fn render_tunnel_chains(bridge: &BridgeConfig) -> String {
+    let group = bridge.group;
+    let tunnels = bridge.tunnel_group();
+    format!(
+        "  # No connection tracking for tunnel packets: the connections inside them are tracked. Packets of encrypted networks
   # leave through the WireGuard device or are dropped.
   chain tunnel_output {{
     type filter hook output priority raw; policy accept;
@@ -136,7 +146,27 @@ table inet {name} {{
     iifgroup {tunnels} ct original zone set ether saddr map @origin_zones
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} goto tunnel_input
   }}
-  # Decides which new connections are allowed, before a task is selected for them. Only the node itself reaches its
+"
+    )
+}
+
+/// Renders the chains that isolate the networks from each other and from the outside, and that enforce the
+/// allowed sources of published ports.
+///
+/// `mark_origin` also records in the connection's mark which node has forwarded a connection to this node.
+fn render_isolation_chains(bridge: &BridgeConfig) -> String {
+    let group = bridge.group;
+    let tunnels = bridge.tunnel_group();
+    let gateway = bridge.subnet.gateway();
+    let mark_reply = render_reply_marking();
+    // Containers must not reach these ports of the node.
+    let guarded_ports: Vec<String> = bridge.guarded_ports.iter().map(u16::to_string).collect();
+    let drop_guarded = match guarded_ports.as_slice() {
+        [] => String::new(),
+        ports => format!("tcp dport {{ {} }} drop", ports.join(", ")),
+    };
+    format!(
+        "  # Decides which new connections are allowed, before a task is selected for them. Only the node itself reaches its
   # loopback addresses.
   chain filter_connections {{
     type filter hook prerouting priority mangle; policy accept;
@@ -194,7 +224,24 @@ table inet {name} {{
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} drop
     {drop_guarded}
   }}
-  # Clears packet marks, which would otherwise also route the tunnel's own packets. Rejects connections to services
+"
+    )
+}
+
+/// Renders the chains that reject connections without a target, and that set and clear packet marks.
+///
+/// * The chain `forward` runs after the chains of other firewalls. Other nodes probe this node by connecting
+///   to an unused address (`paths/forwarding.rs`), and the rejection proves to them that no firewall drops
+///   forwarded packets.
+/// * After the live migration of a container, this node sees its open connections as new, possibly before the
+///   route to the container exists. So `reject_connection` silently drops TCP packets without SYN, because a
+///   reset would end these connections.
+fn render_rejection_chains(bridge: &BridgeConfig) -> String {
+    let BridgeConfig { name, group, .. } = bridge;
+    let tunnels = bridge.tunnel_group();
+    let mark_reply = render_reply_marking();
+    format!(
+        "  # Clears packet marks, which would otherwise also route the tunnel's own packets. Rejects connections to services
   # without tasks and to unused addresses. Marks connections of a container to itself: if it saw its own address as the
   # source, it would reply directly instead of through the node. Other firewalls come first, so that a rejection
   # shows the checks of paths that these let packets pass.
@@ -227,7 +274,18 @@ table inet {name} {{
     type route hook output priority mangle; policy accept;
     ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply {mark_reply}
   }}
-  chain published_ports {{
+"
+    )
+}
+
+/// Renders the chains that translate the destination of connections to virtual IPs, published ports and the
+/// DNS server.
+fn render_destination_nat(bridge: &BridgeConfig) -> String {
+    let BridgeConfig { dns_port, group, .. } = bridge;
+    let tunnels = bridge.tunnel_group();
+    let gateway = bridge.subnet.gateway();
+    format!(
+        "  chain published_ports {{
     meta nfproto ipv6 goto published_ports6
     dnat ip to ip daddr . meta l4proto . th dport map @published_on
     # Programs that listen on other loopback addresses, such as systemd-resolved, remain reachable.
@@ -257,7 +315,25 @@ table inet {name} {{
     ip6 daddr ::1 return
     fib daddr type local jump published_ports
   }}
-  chain postrouting {{
+"
+    )
+}
+
+/// Renders the chains that translate source addresses. A connection gets an address of the node as its source
+/// in these cases:
+///
+/// * It leads from a container to the outside.
+/// * It comes from a loopback address, to which no container could reply.
+/// * Its replies would bypass the node that has translated its destination, such as when a container reaches
+///   itself through its service ("hairpin").
+/// * It is UDP to a published port, and the server might answer from another address than the client expects.
+fn render_source_nat(bridge: &BridgeConfig) -> String {
+    let group = bridge.group;
+    let tunnels = bridge.tunnel_group();
+    let gateway = bridge.subnet.gateway();
+    let gateway6 = ipv6_of(gateway);
+    format!(
+        "  chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
     oifgroup {group} goto to_container
     oifgroup {tunnels} ct status dnat meta l4proto {{ tcp, udp }} jump record_target
@@ -299,9 +375,16 @@ table inet {name} {{
     meta nfproto ipv4 snat ip to {gateway}
     meta nfproto ipv6 snat ip6 to {gateway6}
   }}
-}}
 "
     )
+}
+
+/// Renders the statements that mark a reply, so that a routing rule sends it back through the node that
+/// accepted the connection. They copy that node's number from the upper bits of the connection's mark to the
+/// packet's mark, and add `REPLY_MARK`.
+fn render_reply_marking() -> String {
+    let shift = ORIGIN_MASK.trailing_zeros();
+    format!("meta mark set ct mark >> {shift} meta mark set meta mark or {REPLY_MARK:#x}")
 }
 
 /// Returns the `nft` commands that delete the table. The first one creates the table if it is missing,

@@ -17,9 +17,11 @@ use crate::network::attachment::Attachment;
 /// Addresses of containers that get the UDP packets to a port of the node, by the port.
 pub(in crate::network) type UdpTargets = BTreeMap<u16, OrdSet<IpAddr>>;
 
-/// Returns the address from which a container of this node answers UDP packets, if it has the address
-/// `ingress` in the ingress network `vni`. Other nodes only know the latter, so the container's own node
-/// translates it.
+/// Returns the address from which a container of this node answers UDP packets. `ingress` is its IPv4 or IPv6
+/// address in the ingress network `vni`, which carries the traffic of published ports, and the result has the
+/// same family. Returns `None` if the container has no such address.
+///
+/// Other nodes only know `ingress`, so the container's own node translates that address to the result.
 pub(super) fn find_answering_address(attached: &Attachment, vni: u32, ingress: IpAddr) -> Option<IpAddr> {
     let default_sources = [Some(attached.address.into()), attached.ipv6_address().map(IpAddr::from)];
     // Both lists have the IPv4 address first, so the pairs have the same address family.
