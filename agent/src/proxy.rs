@@ -38,7 +38,7 @@ use wharf_routes::table::CONSOLE_STACK;
 use crate::network::view::DnsData;
 use config::ProxyConfig;
 use console::ConsoleRelay;
-use processes::Processes;
+use processes::{Processes, ProcessesStatus};
 
 /// Name of the directory for the proxy in the agent's run directory, and in its data directory.
 pub(crate) const DIRECTORY: &str = "proxy";
@@ -62,12 +62,17 @@ pub struct ProxyPaths {
 pub struct Proxy {
     paths: ProxyPaths,
     networks: watch::Receiver<Arc<DnsData>>,
-    /// The configuration is `None` until the leader has sent it, or an earlier agent has left it.
-    state: Mutex<(Option<ProxyConfig>, Processes)>,
+    state: Mutex<ProxyState>,
     /// `None` while the node has never had routes.
     status: watch::Sender<Option<ProxyStatus>>,
     console: Arc<ConsoleRelay>,
     wake: Arc<wake::WakeListener>,
+}
+
+struct ProxyState {
+    /// `None` until the leader has sent a configuration, unless an earlier agent has left one.
+    config: Option<ProxyConfig>,
+    processes: Processes,
 }
 
 impl Proxy {
@@ -75,7 +80,10 @@ impl Proxy {
     /// reach.
     pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
         let console = ConsoleRelay::new(dialer);
-        let state = Mutex::new((ProxyConfig::load(&paths.config), Processes::new(paths.clone())));
+        let state = Mutex::new(ProxyState {
+            config: ProxyConfig::load(&paths.config),
+            processes: Processes::new(paths.clone()),
+        });
         let proxy = Arc::new(Proxy {
             paths,
             networks,
@@ -92,8 +100,10 @@ impl Proxy {
         let mut networks = self.networks.clone();
         loop {
             self.update().await;
-            // The end of a task on this node changes the networks also without controllers.
-            if let Ok(Err(_)) = tokio::time::timeout(CHECK_INTERVAL, networks.changed()).await {
+            // The networks also change without a message of the leader, when a task on this node ends.
+            let changed = tokio::time::timeout(CHECK_INTERVAL, networks.changed()).await;
+            let is_router_gone = matches!(changed, Ok(Err(_)));
+            if is_router_gone {
                 return;
             }
         }
@@ -103,8 +113,8 @@ impl Proxy {
     /// problem.
     pub(crate) async fn apply_update(self: &Arc<Self>, update: ProxyNews) {
         {
-            let (config, _) = &mut *self.state.lock().await;
-            let config = config.get_or_insert_default();
+            let mut state = self.state.lock().await;
+            let config = state.config.get_or_insert_default();
             config.apply(update);
             if let Err(error) = config.save(&self.paths.config) {
                 tracing::warn!(%error, "cannot store the routes for the next agent");
@@ -113,29 +123,32 @@ impl Proxy {
         self.update().await;
     }
 
-    /// Makes the proxy match the configuration and the networks. Afterwards, it sends no new requests to
-    /// tasks that have left these.
+    /// Makes the proxy match the configuration and the networks. Afterwards, the proxy sends no new requests
+    /// to tasks that have left the networks.
     pub(crate) async fn update(self: &Arc<Self>) {
-        // A task of its own, so that the end of a session does not interrupt the handover between two
-        // processes.
+        // The work runs in a tokio task of its own. The caller is cancelled when its session ends, and that
+        // must not interrupt the handover between two proxy processes.
         let proxy = self.clone();
         let _ = tokio::spawn(async move { proxy.reconcile().await }).await;
     }
 
     async fn reconcile(&self) {
-        let (config, processes) = &mut *self.state.lock().await;
+        let ProxyState { config, processes } = &mut *self.state.lock().await;
         let Some(config) = config else {
-            // A running proxy keeps its routes. An empty status makes the leader send them again.
+            // The configuration is unknown. A proxy that is still running keeps its routes, and an empty
+            // status makes the leader send them again.
             let status = (!processes.is_idle()).then(ProxyStatus::default);
             self.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
             return;
         };
+        // Without ports and processes, the only possible work is to confirm a message of the leader in an
+        // existing status.
         let is_unused = config.ports.is_empty() && processes.is_idle();
         if is_unused && self.status.borrow().as_ref().is_none_or(|last| last.sequence == config.sequence) {
             return;
         }
         let networks = self.networks.borrow().clone();
-        let (ports, mut problem) = processes.reconcile(config, &networks).await;
+        let ProcessesStatus { ports, mut problem } = processes.reconcile(config, &networks).await;
         if processes.find_active().is_some() {
             let socket_problem = self.open_agent_sockets(config);
             if problem.is_empty() {
@@ -149,10 +162,12 @@ impl Proxy {
     /// the first problem.
     fn open_agent_sockets(&self, config: &ProxyConfig) -> Option<String> {
         let mut problem = None;
+        // If the web console has a route, it is the first one.
         let has_console = config.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK);
         if has_console && let Err(error) = self.console.listen(&self.paths.log) {
             problem = Some(format!("cannot open the socket for the console: {error}"));
         }
+        // `sleepers` are the services that stop while they are idle.
         if !config.table.sleepers.is_empty()
             && let Err(error) = self.wake.listen(&self.paths.log)
         {
@@ -176,18 +191,18 @@ impl Proxy {
 
     /// Returns the status for a new session, whose messages are numbered from the start.
     pub(crate) async fn begin_session(&self) -> watch::Receiver<Option<ProxyStatus>> {
-        let (config, _) = &mut *self.state.lock().await;
-        if let Some(config) = config {
+        let mut state = self.state.lock().await;
+        if let Some(config) = &mut state.config {
             config.sequence = 0;
         }
-        let mut status = self.status.subscribe();
+        let mut receiver = self.status.subscribe();
         self.status.send_modify(|status| {
             if let Some(status) = status {
                 status.sequence = 0;
             }
         });
-        status.mark_changed();
-        status
+        receiver.mark_changed();
+        receiver
     }
 
     /// Waits until a request begins to wait for a sleeping service.
@@ -197,7 +212,7 @@ impl Proxy {
 
     /// Returns the counters of the proxy, or `None` if none runs.
     pub(crate) async fn read_counters(&self) -> Option<Counters> {
-        let socket = self.state.lock().await.1.find_active()?;
+        let socket = self.state.lock().await.processes.find_active()?;
         processes::read_counters(socket).await
     }
 

@@ -102,9 +102,11 @@ impl Drop for TemporaryLogins {
 }
 
 /// Merges the settings. The agent's own options take precedence over temporary logins, which take precedence
-/// over the cluster's settings.
+/// over the cluster's settings. The exception is the address to which a registry has failed over: the
+/// cluster's value always applies.
 fn merge_settings(options: &RegistrySettings, state: &State) -> RegistrySettings {
     let mut merged = options.clone();
+    // Each entry has the connection settings of one registry.
     for registry in &state.cluster_settings.reaches {
         if registry.plain_http {
             merged.plain_http.insert(registry.host.clone());
@@ -116,14 +118,17 @@ fn merge_settings(options: &RegistrySettings, state: &State) -> RegistrySettings
             merged.mirrors.entry(registry.host.clone()).or_insert_with(|| registry.mirrors.clone());
         }
     }
+    // The first login for a registry wins.
     for login in state.temporary_logins.values().flatten().chain(&state.cluster_settings.logins) {
         let password = String::from_utf8_lossy(&login.password).into_owned();
         let credentials = Credentials { username: login.user.clone(), password };
         merged.logins.entry(login.registry.clone()).or_insert(credentials);
     }
-    let if_set = |host: &String| Some(host.clone()).filter(|host| !host.is_empty());
-    merged.default = merged.default.or_else(|| if_set(&state.cluster_settings.default));
-    merged.cache = merged.cache.or_else(|| if_set(&state.cluster_settings.cache));
+    // `default` is the registry of images whose names contain none, and `cache` is the pull-through cache. In
+    // the cluster's settings, an empty text means that there is none.
+    let non_empty = |host: &String| Some(host.clone()).filter(|host| !host.is_empty());
+    merged.default = merged.default.or_else(|| non_empty(&state.cluster_settings.default));
+    merged.cache = merged.cache.or_else(|| non_empty(&state.cluster_settings.cache));
     merged
 }
 

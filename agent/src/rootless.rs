@@ -99,14 +99,17 @@ pub fn enter(settings: &Settings) -> Result<Namespaces> {
     // the source address of connections to a controller, or to the outside if no controller has a route.
     let destinations: Vec<String> =
         settings.join_addresses.iter().cloned().chain([OUTSIDE_ADDRESS.to_owned()]).collect();
-    let (address, mtu) = find_route(&destinations).unzip();
+    let (address, mtu) = match find_route(&destinations) {
+        Some((address, mtu)) => (Some(address), mtu),
+        None => (None, None),
+    };
     enter_namespaces(holder.pid(), has_own_network)?;
     tracing::info!(
         network =
             if has_own_network { setup.uplink.map_or("existing", Uplink::name) } else { "the machine's" },
         "running without root in separate namespaces"
     );
-    Ok(Namespaces { holder, has_own_network, address, mtu: mtu.flatten() })
+    Ok(Namespaces { holder, has_own_network, address, mtu })
 }
 
 fn extend_search_path() {

@@ -94,16 +94,18 @@ pub fn create_container_spec(
     if !user.is_empty() {
         container.user = runtime::User::Name(user.to_owned());
     }
-    let host_network = spec.network_mode == NetworkMode::Host;
     // A container in the node's network or UTS namespace has the node's host name, unless its spec contains a
     // host name.
-    let has_own_name = !host_network && !spec.isolation.host_uts;
-    container.hostname = (has_own_name || spec.hostname.is_some())
-        .then(|| choose_hostname(spec.hostname.as_deref(), &task.name));
+    let shares_node_name = spec.network_mode == NetworkMode::Host || spec.isolation.host_uts;
+    container.hostname = if shares_node_name && spec.hostname.is_none() {
+        None
+    } else {
+        Some(choose_hostname(spec.hostname.as_deref(), &task.name))
+    };
     container.network = match (&spec.network_mode, context.netns) {
         (NetworkMode::Host, _) => runtime::Network::Host,
         (NetworkMode::Bridge, Some(path)) => runtime::Network::Path(path.to_owned()),
-        // In practice only `None`: with `Bridge`, the caller always provides a namespace.
+        // `Bridge` without a namespace does not occur, because the caller always creates one for that mode.
         (NetworkMode::Bridge | NetworkMode::None, _) => runtime::Network::Isolated,
     };
     container.read_only = spec.read_only;

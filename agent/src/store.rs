@@ -60,9 +60,11 @@ impl Store {
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
         std::fs::create_dir_all(directory)?;
         let path = directory.join(FILE_NAME);
-        // Only this first attempt replaces a damaged file. The writer opens the file itself, and again after
-        // each failed write.
-        database::open_file(&path).or_else(|error| database::replace_damaged(&path, error)).map(drop)?;
+        // Open the file once only to replace it if it is damaged, and close it again. The writer then opens
+        // it without that repair, at the start and after each failed write.
+        if let Err(error) = database::open_file(&path) {
+            database::replace_damaged(&path, error)?;
+        }
         Writer::start(move || database::open_file(&path).map_err(StoreError::from)).map(Self::from)
     }
 

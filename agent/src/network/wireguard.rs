@@ -43,7 +43,7 @@ pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Name of the encryption process's socket in its directory.
 pub(super) const SOCKET: &str = "socket";
 
-/// Returns a node's address on the device.
+/// Returns a node's address on the device: `fd77:6861:7266:0::/64`, with the node's id as the lower 64 bits.
 pub(super) fn derive_tunnel_address(node: NodeId) -> Ipv6Addr {
     let [a, b, c, d] = [48, 32, 16, 0].map(|bits| (node.0 >> bits) as u16);
     Ipv6Addr::new(0xfd77, 0x6861, 0x7266, 0, a, b, c, d)
@@ -59,9 +59,12 @@ pub(super) fn key_addresses() -> Cidr {
     Cidr { address: derive_key_address(Key([0; 32])).into(), prefix_length: 64 }
 }
 
-/// Returns the source address that a node with the kernel's WireGuard uses while it has this key. Each key
-/// needs an address of its own, because the kernel accepts an address from one key only, and other nodes
-/// learn late which key a node uses.
+/// Returns the source address that a node with the kernel's WireGuard uses while it has this key:
+/// `fd77:6861:7266:1::/64`, with the first 8 bytes of the key as the lower 64 bits.
+///
+/// Other nodes must accept two keys of a node at once, because they learn only with a delay that the node has
+/// changed its key. The kernel accepts a source address from only one key, so each key needs an address of
+/// its own.
 pub(super) fn derive_key_address(key: Key) -> Ipv6Addr {
     let [a, b, c, d] = [0, 2, 4, 6].map(|index| u16::from_be_bytes([key.0[index], key.0[index + 1]]));
     Ipv6Addr::new(0xfd77, 0x6861, 0x7266, 1, a, b, c, d)
@@ -192,7 +195,8 @@ impl Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peers {
     pub(super) nodes: Vec<Peer>,
-    /// Set if the node is a relay or may need a relay. Only the encryption process can do that.
+    /// Set if the node is a relay or may need one. A relay forwards packets between nodes that cannot reach
+    /// each other. Only the encryption process supports relays, not the kernel.
     pub(super) needs_process: bool,
 }
 
@@ -216,7 +220,8 @@ pub(super) enum Request {
         #[serde(rename = "lifetime")]
         key_lifetime: Duration,
     },
-    /// Respond with the key. A process that knows nothing about NAT does not respond.
+    /// Respond with the key. An older process that does not support NAT cannot parse this request, and does
+    /// not respond.
     ConfirmNatSupport,
     /// Exit. Sent as `End`.
     #[serde(rename = "End")]

@@ -263,11 +263,15 @@ pub enum Command {
     Names(DnsServerArgs),
 }
 
-/// Returns the agent's default directory. For root, it is below `system`. For other users, it is below the
-/// directory that `user` returns, or below `system` if there is none.
-fn choose_default_dir(system: &str, user: fn() -> Option<PathBuf>) -> PathBuf {
-    let user = if geteuid().is_root() { None } else { user().map(|directory| directory.join("wharf")) };
-    user.unwrap_or_else(|| system.into()).join("agent")
+/// Returns the agent's default directory. For root, it is `SYSTEM_DIR/agent`. For other users, it is
+/// `USER_DIR/wharf/agent`, unless `find_user_dir` finds no directory.
+fn choose_default_dir(system_dir: &str, find_user_dir: fn() -> Option<PathBuf>) -> PathBuf {
+    if !geteuid().is_root()
+        && let Some(user_dir) = find_user_dir()
+    {
+        return user_dir.join("wharf").join("agent");
+    }
+    PathBuf::from(system_dir).join("agent")
 }
 
 /// Reads a directory from the environment. Returns `None` if the variable is missing, or if the path is
@@ -319,6 +323,7 @@ impl Cli {
     /// If the join token cannot be read, or the machine has no usable host name and no name is given.
     pub fn settings(&self) -> Result<Settings> {
         let join_token = if self.action() == Action::Run { self.join_token()? } else { None };
+        // A user may lower only the high threshold, below the default of the low one.
         let image_gc_low = self.image_gc_low.min(self.image_gc_high);
         Ok(Settings {
             join_addresses: self.join.clone(),

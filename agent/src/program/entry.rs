@@ -23,7 +23,8 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the program with the arguments of the process. `version` is the text for `--version`.
 ///
-/// This function is in the library, because the body of an `async fn` is compiled in the crate that polls it.
+/// This function is in the library and not in `main.rs`, because the body of an `async fn` is compiled in the
+/// crate that polls it. The agent's code is thus compiled in the library.
 ///
 /// # Errors
 /// If the command fails.
@@ -33,12 +34,11 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = std::io::stderr().is_terminal();
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    // If a log line cannot be written, this must not be reported on the same output: the second failure would
-    // end the thread.
+    // The logger must not report a failed write on the same output, because that second failure would end the
+    // thread.
     log.log_internal_errors(false).with_writer(std::io::stderr).init();
     limit_arenas();
-    // The agent starts this program again with the first three commands, as separate processes for some of
-    // its work.
+    // The agent starts its background processes by running this program with one of these hidden commands.
     match &cli.command {
         Some(Command::Hold(args)) => return rootless::holder::hold(args),
         Some(Command::Encrypt(args)) => return wireguard::process::run_wireguard(args),
@@ -63,7 +63,8 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
     result
 }
 
-/// Returns freed memory to the machine. Without this, the C library keeps what many tasks at once needed.
+/// Returns freed memory to the machine. Without this, the C library would keep the memory of a past peak,
+/// such as the start of many tasks at once.
 async fn trim_memory() {
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;

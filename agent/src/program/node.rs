@@ -114,18 +114,17 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts the components. The worker takes over the containers of an earlier agent. `address` is the
-    /// local address at which the packets of other nodes arrive.
+    /// Starts the components. The worker takes over the containers of an earlier agent. `namespaces` is set
+    /// for a rootless agent. `address` is the local address at which the packets of other nodes arrive.
     pub(crate) async fn start(
         settings: &Settings,
         namespaces: Option<&Namespaces>,
         local: &LocalState,
-        credentials: &CredentialsCell,
+        credentials_cell: &CredentialsCell,
         address: Option<IpAddr>,
     ) -> Result<Self> {
-        let cell = credentials.clone();
-        let renewals = credentials.subscribe();
-        let credentials = &credentials.get();
+        let renewals = credentials_cell.subscribe();
+        let credentials = &credentials_cell.get();
         let images = open_images(settings, &local.data_dir, credentials).await?;
         tokio::spawn(update_client_certificate(images.registry().clone(), renewals));
         if let Some(user_namespace) = &local.user_namespace {
@@ -161,9 +160,10 @@ impl Node {
         if let Some(thresholds) = settings.image_gc {
             tokio::spawn(collect_garbage(builder.clone(), thresholds));
         }
-        // Other nodes do not reach a port in the namespaces of a rootless agent.
+        // Nodes can pull images from each other. They do not reach a port in the namespaces of a rootless
+        // agent, so such an agent passes 0, which opens no port.
         let image_port = if namespaces.is_some() { 0 } else { settings.image_port };
-        let neighbours = NodeNeighbours::start(images.clone(), cell, image_port)?;
+        let neighbours = NodeNeighbours::start(images.clone(), credentials_cell.clone(), image_port)?;
         let secrets_dir = directories::secrets(&local.run_dir);
         let secrets = Arc::new(Secrets::open_in_memory(&secrets_dir)?);
         let components = Components {

@@ -39,7 +39,7 @@ pub(crate) async fn load_or_join(
     description: NodeDescription,
 ) -> Result<NodeIdentity> {
     let directory = IdentityDirectory::new(identity_dir(data_dir));
-    let mut reason = "this node has not joined a cluster yet".to_owned();
+    let mut join_reason = "this node has not joined a cluster yet".to_owned();
     if let Some(stored) = directory.load()? {
         if let Some(token) = token
             && is_foreign_token(token, &stored, &directory, controller_addresses).await?
@@ -55,18 +55,19 @@ pub(crate) async fn load_or_join(
         if !stored.is_expired(SystemTime::now()) {
             return Ok(NodeIdentity { credentials: stored, directory, controllers: Vec::new() });
         }
-        reason = format!("the certificate in {} has expired", directory.path().display());
+        join_reason = format!("the certificate in {} has expired", directory.path().display());
     }
     let token = match token {
         Some(token) if !controller_addresses.is_empty() => token,
         _ => bail!(
-            "{reason}: give --join with HOST:PORT of a controller, and a token from \
+            "{join_reason}: give --join with HOST:PORT of a controller, and a token from \
              `wharf token show --role agent`"
         ),
     };
     let details = JoinDetails {
         role: Role::Agent,
         name: description.hostname.clone(),
+        // Only controllers and registries state an address or further names.
         advertise_address: String::new(),
         names: Vec::new(),
         description: Some(description),

@@ -51,11 +51,11 @@ pub(crate) async fn reset(
     }
     let local = LocalState::open(settings)?;
     let volumes = local.data_dir.join("volumes");
-    let data =
+    let volumes_with_data =
         list_volumes_with_data(&volumes).with_context(|| format!("cannot read {}", volumes.display()))?;
     // The question is asked on a thread of its own, so that Ctrl-C works while the program waits for the
     // answer.
-    let confirmed = tokio::task::spawn_blocking(move || confirm(&data, yes, delete_volumes));
+    let confirmed = tokio::task::spawn_blocking(move || confirm(&volumes_with_data, yes, delete_volumes));
     let delete_volumes = confirmed.await??;
     proxy::stop_all(&local.run_dir.join(proxy::DIRECTORY)).await;
     // Without an identity, no container was ever started.
@@ -82,8 +82,8 @@ pub(crate) async fn reset(
 /// Stops and removes all tasks of the node.
 async fn stop_tasks(node: &Node) -> Result<()> {
     let worker = &node.worker;
-    // A full assignment without tasks stops and removes all tasks. It keeps the generation, by which agents
-    // order the assignments of controllers.
+    // A full assignment without tasks stops and removes all tasks. Generations number the assignments of the
+    // controllers. This assignment is from no controller, so it keeps the current generation.
     worker
         .assign(AssignmentChange {
             generation: worker.generation(),
@@ -168,11 +168,12 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     if kept.is_empty() {
         return remove_dir(data_dir, None);
     }
-    let mut directories = kept.clone();
+    let mut kept_directories = kept.clone();
+    // A volume that is replicated to a standby node has its data in a shared directory, not in its own.
     if kept.iter().any(|name| standby::find_unit(&volumes, name).is_some()) {
-        directories.insert(standby::UNITS_DIR.to_owned());
+        kept_directories.insert(standby::UNITS_DIR.to_owned());
     }
-    remove_dir(&volumes, Some(&directories))?;
+    remove_dir(&volumes, Some(&kept_directories))?;
     remove_dir(data_dir, Some(&["volumes".to_owned()].into()))?;
     println!("kept the data of volumes in {}: {}", volumes.display(), join_names(&kept));
     println!("To delete it, run: wharf-agent reset --yes --delete-volumes");
@@ -205,6 +206,7 @@ fn remove_dir(path: &Path, kept: Option<&BTreeSet<String>>) -> Result<()> {
         return Ok(());
     }
     match std::fs::remove_dir(path) {
+        // The directory is a mount point.
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
         result => result.with_context(|| format!("cannot remove {}", path.display())),
     }

@@ -61,11 +61,12 @@ impl Action {
                 }
             }
         };
-        // The session continues while containers are stopped: controllers receive the status of each stopped
-        // container.
+        // `action` keeps running while this future stops the containers, so the session still sends the
+        // status of each stopped container to the controllers.
         let stop = async {
             stop_signal.await;
             stop_containers_on_shutdown(worker.get(), settings.shutdown_timeout).await;
+            // Keeps the cluster's floating address on this node while the agent restarts.
             floating_address.hold_for_restart().await;
         };
         tokio::select! {
@@ -97,6 +98,7 @@ async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Dura
     {
         let start = std::time::Instant::now();
         worker.shut_down(timeout).await;
+        // Gives the leader the remaining time to switch replicated volumes to their standby nodes.
         worker.wait_for_handovers(timeout.saturating_sub(start.elapsed())).await;
     } else {
         tracing::info!("stopping; containers keep running");
@@ -112,12 +114,12 @@ async fn run_agent(
     floating_address: Arc<FloatingAddress>,
 ) -> Result<()> {
     let local = LocalState::open(settings)?;
-    // The floating address is renewed from the start. Otherwise, the lease that the previous agent has left
-    // would expire while many containers are examined.
+    // The floating address, which fails over between nodes, expires unless the agent renews it. Start that
+    // now, because examining many containers can take longer than the lease that the previous agent has left.
     let renewed = floating_address.clone();
     tokio::spawn(async move { renewed.run().await });
-    // The sockets of Docker's API are open from the start: clients that connect before the agent is ready
-    // wait.
+    // Open the sockets of Docker's API early, so that clients wait for the agent instead of failing to
+    // connect.
     let sockets = Sockets::open(settings, &local.run_dir, namespaces.is_some());
     let metrics_port = match &settings.metrics {
         Some((address, token_file)) => Some(MetricsPort::open(*address, token_file).await?),
@@ -126,9 +128,10 @@ async fn run_agent(
 
     // Join the cluster or load the identity, and collect the addresses of the controllers.
     let stored_controllers = local.store.controllers()?;
-    let reachable: Vec<String> = settings.join_addresses.iter().chain(&stored_controllers).cloned().collect();
-    let (description, tunnel_address, tracked_address) =
-        describe_machine(settings, namespaces, &local, &reachable);
+    let known_controllers: Vec<String> =
+        settings.join_addresses.iter().chain(&stored_controllers).cloned().collect();
+    let MachineDescription { description, tunnel_address, tracked_address } =
+        describe_machine(settings, namespaces, &local, &known_controllers);
     let identity = load_or_join(
         &local.data_dir,
         &settings.join_addresses,
@@ -142,6 +145,7 @@ async fn run_agent(
         data_dir = %local.data_dir.display(),
         "agent started"
     );
+    // The addresses of `--join` are stored, so that later starts without the option still know them.
     let join_addresses = if settings.join_addresses.is_empty() {
         local.store.join_addresses()?
     } else {
@@ -160,6 +164,7 @@ async fn run_agent(
         Node::start(settings, namespaces, &local, &credentials, tunnel_address).await?;
     // This cannot fail, because the value is set only here.
     let _ = started_worker.set(worker.clone());
+    // Starts the replication of volumes to and from other nodes.
     worker.start_standbys();
 
     // Start the background tasks and the servers.
@@ -176,9 +181,15 @@ async fn run_agent(
         &description_sender,
     );
     limitations::spawn_updates(&local.host, &worker, routes, &floating_address, &description_sender);
-    let (seen_address, seen) = watch::channel(None);
+    // The session reports the source address that the controller sees, which reveals a NAT gateway.
+    let (seen_address, seen_address_receiver) = watch::channel(None);
     if let Some(address) = tracked_address {
-        tokio::spawn(address.follow(dialer.clone(), router.clone(), seen, description_sender));
+        tokio::spawn(address.follow(
+            dialer.clone(),
+            router.clone(),
+            seen_address_receiver,
+            description_sender,
+        ));
     }
     let proxy = router
         .as_ref()
@@ -220,29 +231,53 @@ async fn run_agent(
     // The session runs on a worker thread. The main thread does not poll sockets, so another thread would
     // have to wake it for each message.
     let session = AbortOnDropHandle::new(tokio::spawn(async move { session.run().await }));
+    // The session never returns a value (its result is an empty type), so it can only end by a panic or
+    // cancellation.
     match session.await.context("the session with the controllers has failed")? {}
 }
 
-/// Returns the node's description, the local address of its tunnels, and its address if the agent can follow
-/// changes of it.
+/// What the agent finds out about its machine at the start.
+struct MachineDescription {
+    /// Description for the controllers.
+    description: NodeDescription,
+    /// Local address of the tunnels to other nodes.
+    tunnel_address: Option<IpAddr>,
+    /// The node's address, if the agent can follow changes of it.
+    tracked_address: Option<NodeAddress>,
+}
+
+/// Describes the machine. Unless the user has given an address, the node's address is the one from which it
+/// reaches `controllers`.
 fn describe_machine(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
     local: &LocalState,
     controllers: &[String],
-) -> (NodeDescription, Option<IpAddr>, Option<NodeAddress>) {
+) -> MachineDescription {
     let describe = |address| describe_node(settings, &local.host, address, local.shims.runtime_names());
-    // A rootless agent does not see the machine's addresses from its namespaces.
+    // A rootless agent does not see the machine's addresses from its namespaces, so it cannot follow changes.
     if let Some(namespaces) = namespaces {
         let address = settings.advertise_address.or(namespaces.address).or_else(|| find_address(controllers));
-        return (describe(address), address.and_then(find_inner_address), None);
+        return MachineDescription {
+            description: describe(address),
+            tunnel_address: address.and_then(find_inner_address),
+            tracked_address: None,
+        };
     }
     let Some(address) = NodeAddress::find(settings.advertise_address, controllers, &local.data_dir) else {
-        return (describe(None), None, None);
+        return MachineDescription {
+            description: describe(None),
+            tunnel_address: None,
+            tracked_address: None,
+        };
     };
     let mut description = describe(Some(address.address()));
     address.describe(&mut description);
-    (description, address.tunnel_address(), Some(address))
+    MachineDescription {
+        description,
+        tunnel_address: address.tunnel_address(),
+        tracked_address: Some(address),
+    }
 }
 
 fn choose_proxy_paths(settings: &Settings, local: &LocalState) -> ProxyPaths {

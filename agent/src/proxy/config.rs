@@ -21,10 +21,13 @@ pub(super) struct ProxyConfig {
     /// Number of the last message in the current session.
     #[serde(skip)]
     pub(super) sequence: u64,
+    /// Ports for HTTP and HTTPS. The list is empty if the proxy must not run.
     pub(super) ports: Vec<(Entrance, u16)>,
+    /// Routes.
     pub(super) table: Arc<Table>,
+    /// TLS certificates, and the answers to ACME challenges.
     pub(super) certificates: Arc<(Vec<Certificate>, Vec<Challenge>)>,
-    /// Why the last table could not be read.
+    /// What was wrong with the last table, or empty.
     #[serde(skip)]
     pub(super) problem: String,
 }
@@ -36,24 +39,35 @@ impl ProxyConfig {
     }
 
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
-        // If writing fails, the file is deleted, so that the next agent does not return to older routes.
-        write_atomically(file, &serde_json::to_vec(self)?, 0o600, Durability::None)
-            .inspect_err(|_| _ = fs::remove_file(file))
+        let written = write_atomically(file, &serde_json::to_vec(self)?, 0o600, Durability::None);
+        if written.is_err() {
+            // Delete the old file, so that the next agent does not return to older routes.
+            let _ = fs::remove_file(file);
+        }
+        written
     }
 
     /// Applies a message of the leader. The message leaves out an unchanged table, and certificates that this
     /// node already has.
     pub(super) fn apply(&mut self, update: ProxyNews) {
         self.sequence = update.sequence;
-        let ports = [(Entrance::Http, update.http_port), (Entrance::Https, update.https_port)].into_iter();
-        self.ports = ports
-            .filter_map(|(entrance, port)| {
-                Some((entrance, u16::try_from(port).ok().filter(|port| *port != 0)?))
-            })
-            .collect();
+        self.ports.clear();
+        for (entrance, port) in [(Entrance::Http, update.http_port), (Entrance::Https, update.https_port)] {
+            // In the message, 0 means no port.
+            if let Ok(port @ 1..) = u16::try_from(port) {
+                self.ports.push((entrance, port));
+            }
+        }
+        self.apply_table(&update);
+        self.apply_certificates(update);
+    }
+
+    fn apply_table(&mut self, update: &ProxyNews) {
         if self.ports.is_empty() {
             self.table = Arc::default();
         } else if !update.table.is_empty() {
+            // `update.table` leaves out what older agents cannot read. If it does, `full_table` has
+            // everything.
             let json = if update.full_table.is_empty() { &update.table } else { &update.full_table };
             match serde_json::from_slice(json) {
                 Ok(mut table) => {
@@ -69,11 +83,18 @@ impl ProxyConfig {
                 }
             }
         }
+        // Every message says whether the node is being drained, even one without a table.
         if self.table.is_draining != update.is_draining {
             self.table = Arc::new(Table { is_draining: update.is_draining, ..Table::clone(&self.table) });
         }
+    }
+
+    /// Keeps exactly the certificates whose ids the message lists. Their content comes from this message or
+    /// from an earlier one.
+    fn apply_certificates(&mut self, update: ProxyNews) {
+        let (old_certificates, _) = &*self.certificates;
         let mut known: BTreeMap<String, Certificate> =
-            self.certificates.0.iter().map(|known| (known.id.clone(), known.clone())).collect();
+            old_certificates.iter().map(|old| (old.id.clone(), old.clone())).collect();
         for new in update.certificates {
             let key = String::from_utf8_lossy(&new.key).into_owned();
             known.insert(
@@ -89,9 +110,10 @@ impl ProxyConfig {
             );
         }
         let certificates = update.certificate_ids.iter().filter_map(|id| known.remove(id)).collect();
-        let certificates = (certificates, serde_json::from_slice(&update.challenges).unwrap_or_default());
-        if *self.certificates != certificates {
-            self.certificates = Arc::new(certificates);
+        let challenges = serde_json::from_slice(&update.challenges).unwrap_or_default();
+        let wanted: (Vec<Certificate>, Vec<Challenge>) = (certificates, challenges);
+        if *self.certificates != wanted {
+            self.certificates = Arc::new(wanted);
         }
     }
 }

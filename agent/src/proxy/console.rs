@@ -32,9 +32,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a connection could not be accepted, because there are too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// Both directions of a gRPC stream that carries the bytes of one connection.
 type Tunnel = (mpsc::Sender<EngineData>, Streaming<EngineData>);
 
-/// Way from the proxy to the console.
+/// Accepts the proxy's connections for the console on a Unix socket, and forwards them to a controller.
 pub(super) struct ConsoleRelay {
     dialer: Dialer,
     /// Connection to a controller. All tunnels share it, so that anonymous clients cause no TLS handshakes at
@@ -75,7 +76,8 @@ impl ConsoleRelay {
     }
 
     async fn forward(&self, stream: UnixStream) {
-        // The controller of the last connection may have gone since.
+        // The shared channel may lead to a controller that has gone. A failure drops that channel, so the
+        // second attempt connects anew.
         let opened = match self.open_tunnel().await {
             Err(_) => self.open_tunnel().await,
             opened => opened,
@@ -95,14 +97,21 @@ impl ConsoleRelay {
         }
     }
 
+    /// Returns the shared channel, and connects first if there is none.
+    async fn get_or_connect(&self) -> Result<Channel> {
+        let mut shared = self.channel.lock().await;
+        if let Some(channel) = &*shared {
+            return Ok(channel.clone());
+        }
+        let channel = self.dialer.connect().await?.channel;
+        *shared = Some(channel.clone());
+        Ok(channel)
+    }
+
+    /// Opens a stream to a controller. After a failure, it drops the shared channel.
     async fn open_tunnel(&self) -> Result<Tunnel> {
         let open = async {
-            let mut known = self.channel.lock().await;
-            let channel = match known.clone() {
-                Some(channel) => channel,
-                None => known.insert(self.dialer.connect().await?.channel).clone(),
-            };
-            drop(known);
+            let channel = self.get_or_connect().await?;
             let (sender, requests) = mpsc::channel(MAX_WAITING);
             let response = ConsoleApiClient::new(channel).tunnel_public(ReceiverStream::new(requests)).await;
             anyhow::Ok((sender, response.map_err(|status| anyhow!("{}", status.message()))?.into_inner()))

@@ -10,8 +10,10 @@ use wharf_routes::control::{LOG_FILES, MAX_LOG_BYTES, PROBLEM_FIELD};
 /// Largest size of the result in bytes.
 const MAX_RESULT_BYTES: usize = 1 << 20;
 
-/// Returns the last lines, oldest first.
+/// Returns the last `count` lines, oldest first, or fewer if they exceed `MAX_RESULT_BYTES`. Each line is a
+/// JSON object.
 pub(super) fn read_tail(directory: &Path, count: usize, only_problems: bool) -> Vec<u8> {
+    // The lines are collected backwards, from the current file and then from the rotated one.
     let mut lines = Vec::new();
     let mut size = 0;
     for name in LOG_FILES {
@@ -19,19 +21,23 @@ pub(super) fn read_tail(directory: &Path, count: usize, only_problems: bool) -> 
             break;
         }
         let text = read_file(&directory.join(name)).unwrap_or_default();
+        // A line without `}` and a line break at its end is incomplete.
         let is_selected =
             |line: &&str| line.ends_with("}\n") && (!only_problems || line.contains(PROBLEM_FIELD));
-        let newest = text.split_inclusive('\n').rev().filter(is_selected).take(count - lines.len());
-        let fitting = newest.take_while(|line| {
+        let missing = count - lines.len();
+        for line in text.split_inclusive('\n').rev().filter(is_selected).take(missing) {
             size += line.len();
-            size <= MAX_RESULT_BYTES
-        });
-        lines.extend(fitting.map(str::to_owned));
+            if size > MAX_RESULT_BYTES {
+                break;
+            }
+            lines.push(line.to_owned());
+        }
     }
     lines.into_iter().rev().flat_map(String::into_bytes).collect()
 }
 
-/// The directory belongs to the proxy, which faces the internet. So the file may be a link, a pipe, or huge.
+/// Reads a log file without trusting it. The directory belongs to the proxy, which faces the internet, so the
+/// file may be a symbolic link, a pipe, or huge. Hence the flags and the size limit.
 fn read_file(path: &Path) -> Option<String> {
     let file =
         File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;

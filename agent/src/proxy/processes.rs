@@ -1,8 +1,8 @@
 //! Supervises the processes of the proxy, and replaces them without dropping connections.
 //!
 //! Each process has a control socket in one directory. The *active* process runs the installed version of
-//! `wharf-proxy`, and its socket is named after a hash of that file. So an agent takes over the running
-//! process if the program is unchanged. After an upgrade, it does this:
+//! `wharf-proxy`, and its socket is named after a hash of that file's metadata. So an agent takes over the
+//! running process if the program is unchanged. After an upgrade, it does this:
 //!
 //! 1. It starts a new process, and sends it the routes and certificates.
 //! 2. It gives the new process the listening sockets.
@@ -49,6 +49,8 @@ pub(super) struct Processes {
     active_name: String,
     /// Processes by the names of their sockets.
     known: BTreeMap<String, Process>,
+    /// Sockets on which the proxy accepts connections, by port. The agent opens them and passes copies to the
+    /// active process.
     listening: BTreeMap<u16, OwnedFd>,
     /// Time and reason of the last failed start.
     failed_start: Option<(Instant, String)>,
@@ -60,20 +62,28 @@ struct Process {
     table: Option<Arc<Table>>,
     certificates: Option<Arc<(Vec<Certificate>, Vec<Challenge>)>>,
     servers: Option<Servers>,
-    /// `None` until the agent has asked for its sockets.
+    /// Ports whose sockets the process has. `None` until the agent has asked the process for its sockets.
     ports: Option<Vec<(Entrance, u16)>>,
     /// Problems that the process has reported; empty if there are none.
     table_problem: String,
     certificates_problem: String,
 }
 
+/// Result of [`Processes::reconcile`].
+pub(super) struct ProcessesStatus {
+    /// Ports that are served.
+    pub(super) ports: Vec<u32>,
+    /// All problems in one text, which is empty if there are none.
+    pub(super) problem: String,
+}
+
 impl Processes {
+    /// Finds the processes that an earlier agent has left.
     pub(super) fn new(paths: ProxyPaths) -> Self {
+        let metadata = fs::metadata(&paths.program).ok();
+        let fingerprint = metadata.map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec()));
         let mut version = DefaultHasher::new();
-        fs::metadata(&paths.program)
-            .map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
-            .ok()
-            .hash(&mut version);
+        fingerprint.hash(&mut version);
         let known = list_sockets(&paths.sockets).map(|name| (name, Process::default())).collect();
         Processes {
             paths,
@@ -84,6 +94,7 @@ impl Processes {
         }
     }
 
+    /// Returns whether there is neither a process nor a listening socket.
     pub(super) fn is_idle(&self) -> bool {
         self.known.is_empty() && self.listening.is_empty()
     }
@@ -93,41 +104,25 @@ impl Processes {
         self.known.contains_key(&self.active_name).then(|| self.paths.sockets.join(&self.active_name))
     }
 
-    /// Makes the processes match the configuration. Returns the ports at which they listen, and the problems.
-    pub(super) async fn reconcile(&mut self, config: &ProxyConfig, networks: &DnsData) -> (Vec<u32>, String) {
+    /// Makes the processes match the configuration. A failed step is reported as a problem, and the other
+    /// steps still run.
+    pub(super) async fn reconcile(&mut self, config: &ProxyConfig, networks: &DnsData) -> ProcessesStatus {
         self.forget_ended();
         let mut problems = vec![config.problem.clone()];
         let needs_process = !config.ports.is_empty() && !self.known.contains_key(&self.active_name);
         if needs_process && let Err(error) = self.start_process().await {
             problems.push(format_error(&error));
         }
-        let servers = list_servers(&config.table, &networks.view);
-        for (name, process) in &mut self.known {
-            // An older program may take canaries for ordinary tasks, and nobody reads its counters, so it
-            // gets no canaries.
-            let reduced = (*name != self.active_name).then(|| omit_canaries(servers.clone()));
-            let servers = reduced.as_ref().unwrap_or(&servers);
-            let updated =
-                process.update(&self.paths.sockets.join(name), config, servers, &mut self.listening).await;
-            if *name == self.active_name {
-                problems.extend(updated.err().map(|error| format!("the proxy does not answer: {error}")));
-                problems.extend([process.table_problem.clone(), process.certificates_problem.clone()]);
-            }
-        }
+        self.send_settings(config, networks, &mut problems).await;
         self.listening.retain(|port, _| config.ports.iter().any(|(_, wanted)| wanted == port));
-        // If the new program does not start, an older process keeps accepting connections.
-        let is_replaced = match self.open_ports(config, &mut problems).await {
+        let is_active_ready = match self.open_ports(config, &mut problems).await {
             Ok(is_ready) => is_ready,
             Err(error) => {
                 problems.push(format_error(&error));
                 false
             }
         };
-        let is_obsolete = |name: &&String| {
-            !name.starts_with(RETIRED_PREFIX)
-                && (config.ports.is_empty() || (is_replaced && **name != self.active_name))
-        };
-        for name in self.known.keys().filter(is_obsolete).cloned().collect::<Vec<_>>() {
+        for name in self.list_obsolete(config, is_active_ready) {
             if let Err(error) = self.retire(&name).await {
                 problems.push(format!("cannot stop the former proxy: {error}"));
             }
@@ -139,9 +134,42 @@ impl Processes {
         } else {
             self.listening.keys().map(|port| u32::from(*port)).collect()
         };
-        (served_ports, problems.join("; "))
+        ProcessesStatus { ports: served_ports, problem: problems.join("; ") }
     }
 
+    /// Returns the processes to retire. If the proxy has no ports any more, that is all of them. Otherwise an
+    /// older process is retired only once the active one is ready, so it keeps accepting connections if the
+    /// new program does not start.
+    fn list_obsolete(&self, config: &ProxyConfig, is_active_ready: bool) -> Vec<String> {
+        let unretired = self.known.keys().filter(|name| !name.starts_with(RETIRED_PREFIX));
+        let obsolete = unretired
+            .filter(|name| config.ports.is_empty() || (is_active_ready && **name != self.active_name));
+        obsolete.cloned().collect()
+    }
+
+    /// Sends the changed tasks, routes and certificates to all processes. Only the problems of the active
+    /// process are reported.
+    async fn send_settings(&mut self, config: &ProxyConfig, networks: &DnsData, problems: &mut Vec<String>) {
+        let servers = list_servers(&config.table, &networks.view);
+        for (name, process) in &mut self.known {
+            let is_active = *name == self.active_name;
+            // A canary is a task of a rollout that gets only a share of the requests. Other processes than
+            // the active one get no canaries: an older program may take them for ordinary tasks, and nobody
+            // reads its counters.
+            let without_canaries = (!is_active).then(|| omit_canaries(servers.clone()));
+            let servers = without_canaries.as_ref().unwrap_or(&servers);
+            let updated =
+                process.update(&self.paths.sockets.join(name), config, servers, &mut self.listening).await;
+            if is_active {
+                if let Err(error) = updated {
+                    problems.push(format!("the proxy does not answer: {error}"));
+                }
+                problems.extend([process.table_problem.clone(), process.certificates_problem.clone()]);
+            }
+        }
+    }
+
+    /// Forgets the processes that no longer listen on their control socket.
     fn forget_ended(&mut self) {
         self.known.retain(|name, _| {
             let path = self.paths.sockets.join(name);
@@ -156,18 +184,18 @@ impl Processes {
         });
     }
 
+    /// Starts the active process. For `START_DELAY` after a failure, it only repeats the error.
     async fn start_process(&mut self) -> Result<()> {
-        if let Some((_, problem)) =
-            self.failed_start.as_ref().filter(|(time, _)| time.elapsed() < START_DELAY)
+        if let Some((failed_at, problem)) = &self.failed_start
+            && failed_at.elapsed() < START_DELAY
         {
             bail!("{problem}");
         }
         let ProxyPaths { program, sockets, log, .. } = &self.paths;
         let start = async {
-            let created = [sockets, log]
-                .iter()
-                .try_for_each(|path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path));
-            created?;
+            for directory in [sockets, log] {
+                fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            }
             subprocess::start(Some(program), [&sockets.join(&self.active_name), log]).await
         };
         if let Err(error) = start.await {
@@ -179,14 +207,15 @@ impl Processes {
         Ok(())
     }
 
-    /// Opens the missing ports, and gives the active process the listening sockets. Returns `false` if there
-    /// is no active process that has received all settings, of which the certificates come last.
+    /// Opens the missing ports, and gives the active process the listening sockets. Returns whether that
+    /// process is ready to accept connections. It is not if it doesn't exist, or has not received all
+    /// settings yet.
     async fn open_ports(&mut self, config: &ProxyConfig, problems: &mut Vec<String>) -> Result<bool> {
-        let Some(active) =
-            self.known.get_mut(&self.active_name).filter(|active| active.certificates.is_some())
-        else {
+        let Some(active) = self.known.get_mut(&self.active_name) else { return Ok(false) };
+        // `Process::update` sends the certificates last, so a process with certificates has all settings.
+        if active.certificates.is_none() {
             return Ok(false);
-        };
+        }
         for (_, port) in &config.ports {
             if !self.listening.contains_key(port) {
                 match sockets::open_port(*port) {
@@ -209,13 +238,17 @@ impl Processes {
                 let request = Request::Listen(ports.iter().map(|(entrance, _)| *entrance).collect());
                 call(&self.paths.sockets.join(&self.active_name), request, copies).await
             };
-            let problem = send.await.map_or_else(|error| error.to_string(), |(reply, _)| reply.problem);
+            let problem = match send.await {
+                Ok((reply, _)) => reply.problem,
+                Err(error) => error.to_string(),
+            };
             ensure!(problem.is_empty(), "the proxy does not listen: {problem}");
             active.ports = Some(ports);
         }
         Ok(true)
     }
 
+    /// Tells a process to accept no more connections, and renames its socket to mark it as retired.
     async fn retire(&mut self, name: &str) -> io::Result<()> {
         let retired = format!("{RETIRED_PREFIX}{:08x}", fastrand::u32(..));
         call(&self.paths.sockets.join(name), Request::Retire, Vec::new()).await?;
@@ -239,9 +272,11 @@ impl Process {
         let send = async |request| call(socket, request, Vec::new()).await;
         if self.ports.is_none() {
             let (_, received) = send(Request::GetSockets).await?;
-            listening.extend(
-                received.into_iter().filter_map(|socket| Some((sockets::find_port(&socket)?, socket))),
-            );
+            for descriptor in received {
+                if let Some(port) = sockets::find_port(&descriptor) {
+                    listening.insert(port, descriptor);
+                }
+            }
             // This value differs from every real list of ports, so `open_ports` sends the sockets again.
             self.ports = Some(vec![(Entrance::Http, 0)]);
         }
@@ -251,13 +286,14 @@ impl Process {
             self.servers = Some(servers.clone());
         }
         if !self.table.as_ref().is_some_and(|table| Arc::ptr_eq(table, &config.table)) {
-            self.table_problem = send(Request::SetTable((*config.table).clone())).await?.0.problem;
+            let (reply, _) = send(Request::SetTable((*config.table).clone())).await?;
+            self.table_problem = reply.problem;
             self.table = Some(config.table.clone());
         }
         if !self.certificates.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &config.certificates)) {
             let (certificates, challenges) = (*config.certificates).clone();
-            self.certificates_problem =
-                send(Request::SetCertificates(certificates, challenges)).await?.0.problem;
+            let (reply, _) = send(Request::SetCertificates(certificates, challenges)).await?;
+            self.certificates_problem = reply.problem;
             self.certificates = Some(config.certificates.clone());
         }
         Ok(())
@@ -272,8 +308,9 @@ fn list_sockets(directory: &Path) -> impl Iterator<Item = String> + use<> {
         .filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-/// Sends a request to a process, and kills it if it does not answer. It would otherwise delay each change of
-/// the networks.
+/// Sends a request with some file descriptors to a process, and returns its reply with the descriptors that
+/// it sends back. Kills the process if it does not answer in time, because it would otherwise delay each
+/// change of the networks.
 async fn call(
     socket: &Path,
     request: Request,
@@ -287,6 +324,8 @@ async fn call(
         let sent =
             send_whole(&stream, &serde_json::to_vec(&request)?, &descriptors.iter().collect::<Vec<_>>());
         let answer = sent.and_then(|()| receive_whole(&stream));
+        // `WouldBlock` means that the timeout has expired. The pid must be positive, because `kill` with 0
+        // would hit the agent's own process group.
         if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
             && let pid @ 1.. = getsockopt(&stream, PeerCredentials)?.pid()
         {
@@ -299,7 +338,8 @@ async fn call(
 }
 
 pub(super) async fn read_counters(socket: PathBuf) -> Option<Counters> {
-    Some(call(&socket, Request::GetCounters, Vec::new()).await.ok()?.0.counters)
+    let (reply, _) = call(&socket, Request::GetCounters, Vec::new()).await.ok()?;
+    Some(reply.counters)
 }
 
 /// Stops all processes with a socket in this directory.

@@ -5,37 +5,37 @@ use wharf_routes::table::{Reach, Table};
 
 use crate::network::view::ClusterView;
 
-/// Returns the healthy tasks of the services that have routes.
+/// Returns the healthy tasks and the canaries of the services that have routes. A canary is a task of a
+/// rollout that gets only a share of the requests.
+///
+/// For each service, the table says how to reach it: at the addresses of nodes, or through the network with a
+/// certain VNI. `view` has the tasks and networks that this node knows.
 pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
     let mut servers = Servers::new();
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
-            servers.insert(
-                *service,
-                addresses
-                    .iter()
-                    .map(|address| Server {
-                        address: *address,
-                        source: None,
-                        exposed_port: None,
-                        canary: None,
-                    })
-                    .collect(),
-            );
+            let nodes = addresses.iter().map(|address| Server {
+                address: *address,
+                source: None,
+                exposed_port: None,
+                canary: None,
+            });
+            servers.insert(*service, nodes.collect());
         }
     }
     for task in view.tasks.values().chain(view.canaries()) {
-        let Some(Reach::Network(preferred)) = table.services.get(&task.service.0) else { continue };
+        let Some(Reach::Network(chosen_vni)) = table.services.get(&task.service.0) else { continue };
         // Until this node is in the chosen network, requests must not take another network, which may not be
         // encrypted.
-        if !view.networks.contains_key(preferred) {
+        if !view.networks.contains_key(chosen_vni) {
             continue;
         }
-        // The task's address in the chosen network is used, or else its first address in a network of this
-        // node.
+        // Use the task's address in the chosen network, or else its first address in a network of this node.
+        // `min_by_key` finds that, because `false` sorts first.
         let candidates =
             task.addresses.iter().filter_map(|(vni, address)| Some((vni, *address, view.networks.get(vni)?)));
-        if let Some((_, address, network)) = candidates.min_by_key(|(vni, ..)| *vni != preferred) {
+        if let Some((_, address, network)) = candidates.min_by_key(|(vni, ..)| *vni != chosen_vni) {
+            // The proxy connects from this node's own address in that network.
             let source = Some(network.node_subnet.network_address());
             servers.entry(task.service.0).or_default().push(Server {
                 address,
@@ -50,6 +50,8 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
 
 /// Returns the tasks without the canaries.
 pub(super) fn omit_canaries(mut servers: Servers) -> Servers {
-    servers.values_mut().for_each(|tasks| tasks.retain(|task| task.canary.is_none()));
+    for tasks in servers.values_mut() {
+        tasks.retain(|task| task.canary.is_none());
+    }
     servers
 }

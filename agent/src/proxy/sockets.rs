@@ -62,13 +62,15 @@ pub(super) fn bind_for_proxy<T>(
     bind: impl FnOnce(&str) -> io::Result<T>,
 ) -> io::Result<T> {
     let directory = File::open(directory)?;
-    // The whole path may be too long for the address of a socket.
+    // The directory's real path may be too long for the address of a socket, so refer to it by its
+    // descriptor.
     let path = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
     // A socket file exists only if an earlier agent has left it. If the removal fails for another reason,
     // binding fails too.
     let _ = fs::remove_file(&path);
     let socket = bind(&path)?;
-    // The directory belongs to the proxy, so root follows no link in it.
+    // The proxy owns the directory, and could have replaced the socket with a symbolic link. `lchown` does
+    // not follow links.
     lchown(&path, Some(directory.metadata()?.uid()), None)?;
     Ok(socket)
 }

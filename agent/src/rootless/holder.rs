@@ -101,8 +101,9 @@ pub(super) fn start(directory: &Path, setup: &Setup) -> Result<HolderClient> {
 }
 
 /// Maps the ids of the holder's user namespace, and waits until the holder has created the other namespaces.
-/// After a failure, the holder's standard input stays open: at its end, the holder would report that the
-/// agent has exited, and so hide the real reason.
+///
+/// The holder's standard input is only borrowed, so it stays open after a failure. If it were closed, the
+/// holder would report that the agent has exited, which would hide the real reason.
 fn create_namespaces(child: &mut Child, setup: &Setup) -> Result<()> {
     let pid = child.id();
     let (Some(stdin), Some(stdout)) = (child.stdin.as_mut(), child.stdout.take()) else {
@@ -114,8 +115,9 @@ fn create_namespaces(child: &mut Child, setup: &Setup) -> Result<()> {
         _ => bail!("the holder of the agent's namespaces has exited"),
     };
     expect_line(UNMAPPED)?;
-    map_ids("newuidmap", pid, getuid().as_raw(), setup.ids.0)?;
-    map_ids("newgidmap", pid, getgid().as_raw(), setup.ids.1)?;
+    let (subuids, subgids) = setup.ids;
+    map_ids("newuidmap", pid, getuid().as_raw(), subuids)?;
+    map_ids("newgidmap", pid, getgid().as_raw(), subgids)?;
     send_continue(stdin).context("cannot write to the holder of the agent's namespaces")?;
     expect_line(READY)
 }
@@ -146,6 +148,7 @@ pub fn hold(args: &HoldArgs) -> Result<()> {
     setsid().context("cannot create a session")?;
     unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
     print_line(UNMAPPED)?;
+    // Waits until the agent has mapped the ids.
     ensure!(io::stdin().lock().read_line(&mut String::new())? != 0, "the agent has exited");
     setgroups(&[]).context("cannot drop the user's supplementary groups")?;
     let mut kinds = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP;
@@ -204,13 +207,14 @@ fn adapt_resolv_conf(machine_conf: &str) -> String {
     let mut adapted = String::new();
     let mut server_count = 0;
     for line in machine_conf.lines() {
-        let server = line.strip_prefix("nameserver").map(str::trim);
-        if server.is_some_and(|address| {
-            address.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback() || ip.is_ipv6())
-        }) {
-            continue;
+        if let Some(address) = line.strip_prefix("nameserver") {
+            let address = address.trim().parse::<std::net::IpAddr>();
+            let is_unreachable = address.is_ok_and(|address| address.is_loopback() || address.is_ipv6());
+            if is_unreachable {
+                continue;
+            }
+            server_count += 1;
         }
-        server_count += usize::from(server.is_some());
         adapted.push_str(line);
         adapted.push('\n');
     }
@@ -252,8 +256,8 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
     let listener = tokio::net::UnixListener::from_std(listener)?;
     let mut forwards: BTreeMap<PortForward, OpenForward> = BTreeMap::new();
     loop {
-        // Forwarded connections may have taken all file descriptors. The holder continues, because containers
-        // need its namespaces and ports.
+        // Accepting fails if forwarded connections have taken all file descriptors. The holder must not exit
+        // then, because containers need its namespaces and ports.
         let Ok((mut stream, _)) = listener.accept().await else {
             sleep(ERROR_DELAY).await;
             continue;
@@ -292,7 +296,8 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
     }
 }
 
-/// Forwards a port, or replaces its limit if it is forwarded already.
+/// Forwards a port. `limit` has the source addresses that may connect, or is `None` for all. If the port is
+/// forwarded already, only its limit is replaced.
 async fn add_forward(
     forwards: &mut BTreeMap<PortForward, OpenForward>,
     socket_opener: Option<&HostSocketOpener>,

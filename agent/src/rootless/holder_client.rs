@@ -112,15 +112,18 @@ impl HolderClient {
         }
     }
 
-    /// Forwards a port, or changes its limit. The port is closed if the holder does not accept the limit.
+    /// Forwards a port, or changes its limit: the source addresses that may connect, or `None` for all. If
+    /// the holder does not accept a limit, the port is closed, so that it is not left open to everybody.
     pub(super) async fn add_forward(&self, forward: PortForward, limit: SourceLimit) -> io::Result<()> {
         let Some(mut ranges) = limit else { return self.send(&Request::AddForward(forward)).await };
-        // The holder listens only on IPv4, and the size of a request is limited.
+        // Leave out IPv6 ranges. The holder listens only on IPv4, and the size of a request is limited.
         ranges.retain(|range| range.first().is_ipv4());
         let Err(error) = self.send(&Request::AddLimitedForward(forward, ranges)).await else { return Ok(()) };
         self.remove_forward(forward).await?;
         Err(match error.raw_os_error() {
             Some(_) => error,
+            // Without an error number, the holder has not answered. An older holder does that with a request
+            // that it doesn't know.
             None => io::Error::new(
                 io::ErrorKind::Unsupported,
                 "the process `wharf-agent hold` is too old for x-wharf-allow: restart the machine",

@@ -74,6 +74,8 @@ impl HostCapabilities {
     }
 }
 
+/// Returns the sysctl assignment that would allow this user to create user namespaces, if the kernel forbids
+/// that now.
 fn find_required_setting() -> Option<&'static str> {
     let has_value = |path: &str, value: &str| fs::read_to_string(path).is_ok_and(|text| text.trim() == value);
     // The restriction by AppArmor doesn't apply to programs with an AppArmor profile.
@@ -123,6 +125,8 @@ pub(super) fn find_cgroup(process: &str) -> Result<Option<PathBuf>> {
     Ok(find_cgroup_directory(&mounts, &process_cgroups))
 }
 
+/// Joins the mount point of the v2 hierarchy and the process's cgroup in it. `process_cgroups` is the content
+/// of `/proc/PID/cgroup`, in which the line for v2 looks like `0::/user.slice/user-1000.slice`.
 fn find_cgroup_directory(mounts: &str, process_cgroups: &str) -> Option<PathBuf> {
     let hierarchy = parse_mounts(mounts).find(|mount| mount.fs_type == "cgroup2" && mount.root == "/")?;
     let cgroup = process_cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?;

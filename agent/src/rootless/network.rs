@@ -1,6 +1,9 @@
 //! Networks for the tasks of a rootless agent. Tasks use a bridge in the agent's own network namespace, and
 //! the [holder](super::holder) process forwards published ports of the machine to them. If neither `pasta`
 //! nor `slirp4netns` connects this namespace to the machine's network, tasks get no network.
+//!
+//! A *forward* is one port that the holder forwards. Its *limit* has the source addresses that may connect,
+//! or is `None` for all. *Ingress ports* are the ports that every node publishes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -47,13 +50,19 @@ impl Namespaces {
 struct ForwardingNetwork {
     bridge: Arc<dyn Network>,
     holder: HolderClient,
-    /// Ports that every node publishes, each with the source limit that it was opened with; `None` if opening
-    /// it has failed.
-    ingress_ports: Mutex<BTreeMap<PortForward, Option<SourceLimit>>>,
+    /// Ingress ports, each with the result of the last attempt to open it.
+    ingress_ports: Mutex<BTreeMap<PortForward, ForwardState>>,
     /// Ingress ports that other processes on the machine occupy.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
     /// Tasks whose main address has changed, and whose ports still have to be forwarded to the new address.
     outdated_tasks: Mutex<BTreeSet<TaskId>>,
+}
+
+/// Result of the last attempt to open an ingress port.
+enum ForwardState {
+    /// The port is open, with this limit.
+    Open(SourceLimit),
+    Failed,
 }
 
 impl ForwardingNetwork {
@@ -90,7 +99,7 @@ impl ForwardingNetwork {
                 self.holder.remove_forward(forward).await?;
             }
         }
-        // An open port may still have an earlier limit.
+        // Open ports are added again too, because they may still have an earlier limit.
         for (forward, limit) in wanted {
             if let Err(error) = self.holder.add_forward(forward, limit).await {
                 tracing::warn!(port = forward.from.port(), %error, "cannot open a published port again");
@@ -126,12 +135,11 @@ impl ForwardingNetwork {
         }
         let mut taken = BTreeSet::new();
         for (forward, limit) in wanted {
-            let has_failed_before = matches!(ingress_ports.get(&forward), Some(None));
-            let is_current =
-                matches!(ingress_ports.get(&forward), Some(Some(open_limit)) if *open_limit == limit);
-            if is_current {
-                continue;
-            }
+            let has_failed_before = match ingress_ports.get(&forward) {
+                Some(ForwardState::Open(open_limit)) if *open_limit == limit => continue,
+                Some(ForwardState::Failed) => true,
+                Some(ForwardState::Open(_)) | None => false,
+            };
             let opened = self.holder.add_forward(forward, limit.clone()).await;
             if let Err(error) = &opened
                 && !has_failed_before
@@ -139,7 +147,8 @@ impl ForwardingNetwork {
                 let error = port_error(&forward, error);
                 tracing::warn!(%error, "cannot open a port that all nodes publish");
             }
-            ingress_ports.insert(forward, opened.is_ok().then_some(limit));
+            let state = if opened.is_ok() { ForwardState::Open(limit) } else { ForwardState::Failed };
+            ingress_ports.insert(forward, state);
             if opened.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
                 taken.insert((forward.protocol, forward.from.port()));
             }
@@ -165,8 +174,9 @@ impl ForwardingNetwork {
         Ok(())
     }
 
+    /// Opens a task's ports, or updates their limits. Returns the first error.
     async fn open_ports(&self, attached: &Attachment) -> Result<(), NetworkError> {
-        // A failure must not leave further ports with an earlier limit.
+        // Continue after a failure, so that the remaining ports do not keep an earlier limit.
         let mut result = Ok(());
         for (forward, limit) in list_port_forwards(attached) {
             let opened = self.holder.add_forward(forward, limit).await;
@@ -205,20 +215,25 @@ fn port_error(forward: &PortForward, error: &io::Error) -> NetworkError {
     NetworkError::PortInUse { port: forward.from.port(), protocol: protocol_name(forward.protocol), owner }
 }
 
-/// Changes the requested ports after a port of the machine was found in use: ranges continue after it.
-/// Returns `false` if another attempt would need the same port again, or a range has no more ports.
+/// Prepares the requested ports for another attempt, after the port `used` was found in use on the machine. A
+/// range that contains this port is cut to begin after it. Returns `false` if another attempt is pointless,
+/// because the user has requested exactly this port, or its range has no more ports.
 fn skip_port(ports: &mut [Port], used: u16, protocol: &str) -> bool {
-    let mut same_protocol = ports.iter_mut().filter(|port| protocol_name(port.protocol) == protocol);
-    same_protocol.all(|port| match (port.published, &mut port.published_range) {
-        (Some(fixed), _) => fixed != used,
-        (None, Some(range)) if range.numbers().contains(&used) => {
-            let has_more = used < range.last;
-            range.first = used.saturating_add(1);
-            has_more
+    for port in ports.iter_mut().filter(|port| protocol_name(port.protocol) == protocol) {
+        match (port.published, &mut port.published_range) {
+            (Some(fixed), _) if fixed == used => return false,
+            (None, Some(range)) if range.numbers().contains(&used) => {
+                range.first = used.saturating_add(1);
+                if used == range.last {
+                    return false;
+                }
+            }
+            // The port is not affected, or it has no range. Without a range, the bridge chooses another
+            // number in the next attempt.
+            _ => {}
         }
-        // The bridge's next attempt chooses another number.
-        (None, _) => true,
-    })
+    }
+    true
 }
 
 /// Rejects host addresses that don't exist in the agent's own network.
@@ -237,22 +252,19 @@ impl Network for ForwardingNetwork {
     async fn attach(&self, task: TaskId, options: AttachOptions<'_>) -> Result<Attachment, NetworkError> {
         options.ports.iter().try_for_each(check_host_address)?;
         let mut ports = options.ports.to_vec();
-        for remaining_attempts in (0..MAX_ATTEMPTS).rev() {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            // The bridge chooses the port numbers without knowing which ports are in use on the machine.
             let attached = self.bridge.attach(task, AttachOptions { ports: &ports, ..options }).await?;
-            match self.open_ports(&attached).await {
-                Ok(()) => return Ok(attached),
-                Err(error) => {
-                    self.detach(task).await?;
-                    match error {
-                        NetworkError::PortInUse { port, protocol, .. }
-                            if remaining_attempts > 0 && skip_port(&mut ports, port, protocol) => {}
-                        error => return Err(error),
-                    }
-                }
+            let Err(error) = self.open_ports(&attached).await else { return Ok(attached) };
+            self.detach(task).await?;
+            let NetworkError::PortInUse { port, protocol, .. } = error else { return Err(error) };
+            let can_retry = attempts < MAX_ATTEMPTS && skip_port(&mut ports, port, protocol);
+            if !can_retry {
+                return Err(error);
             }
         }
-        // Never reached: the last attempt returns its error.
-        Err(NetworkError::Stopped)
     }
 
     async fn apply_update(&self, update: NetworkNews) -> Result<(), NetworkError> {
@@ -281,10 +293,12 @@ impl Network for ForwardingNetwork {
         task: TaskId,
         networks: &[RequestedNetwork<'_>],
     ) -> Result<Attachment, NetworkError> {
-        let before = self.bridge.attachments().remove(&task).map(|attached| attached.address);
+        let previous_address = self.bridge.attachments().get(&task).map(|attached| attached.address);
         let attached = self.bridge.set_networks(task, networks).await?;
         let mut outdated_tasks = self.outdated_tasks.lock().await;
-        if before != Some(attached.address) {
+        // The task stays in the set until its forwards are replaced, so a repeated call finishes that after
+        // an error.
+        if previous_address != Some(attached.address) {
             outdated_tasks.insert(task);
         }
         if outdated_tasks.contains(&task) {
@@ -305,7 +319,9 @@ impl Network for ForwardingNetwork {
             return Ok(());
         }
         let stored = self.bridge.set_allowed_sources(task, allowed).await;
-        self.open_ports(&Attachment { allowed_sources: allowed.clone(), ..before }).await.and(stored)
+        // The holder gets the new limits even if the bridge has failed.
+        self.open_ports(&Attachment { allowed_sources: allowed.clone(), ..before }).await?;
+        stored
     }
 
     async fn announce(&self, task: TaskId) -> Result<(), NetworkError> {

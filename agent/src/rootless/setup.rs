@@ -9,7 +9,7 @@ use super::host::{Cgroup, HostCapabilities};
 use super::uplink::Uplink;
 use crate::host::users::SubIdRange;
 
-/// Controllers for the resource limits of services.
+/// Cgroup controllers that the resource limits of services need.
 const REQUIRED_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
 /// Part of the machine that is missing, or that this user may not use.

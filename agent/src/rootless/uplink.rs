@@ -88,6 +88,7 @@ fn start_pasta(pid: i32, pid_file: &Path) -> Result<()> {
         .context("cannot start pasta")?;
     if !output.status.success() {
         let messages = String::from_utf8_lossy(&output.stderr);
+        // The last line has the reason, unless it is only about syslog.
         let last =
             messages.lines().rfind(|line| !line.contains("syslog")).unwrap_or("no reason given").trim();
         bail!("pasta cannot connect the agent's network: {last}");

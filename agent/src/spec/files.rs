@@ -6,8 +6,9 @@ use wharf_cluster::model::Dns;
 
 /// Text that stands for the address of the node in a task's extra hosts, as in Docker.
 const HOST_GATEWAY: &str = "host-gateway";
-/// Resolver options of containers in the cluster's networks, unless the task specifies them. Names without a
-/// dot are looked up as they are. The short timeout bridges a restart of the DNS server.
+/// Resolver options of containers in the cluster's networks, unless the task specifies them. With `ndots:0`,
+/// names without a dot are first looked up as they are. Several attempts with a short timeout let a lookup
+/// survive a restart of the DNS server.
 const NETWORK_OPTIONS: [&str; 3] = ["ndots:0", "timeout:1", "attempts:5"];
 
 /// Creates `/etc/hosts` for a container with its own network namespace. `address` is absent if it has no
@@ -25,13 +26,17 @@ pub fn create_hosts_file(
          fe00::\tip6-localnet\nff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n",
     );
     text.push_str(&format_extra_hosts(gateway, extra));
-    let own = address.map_or_else(|| "127.0.0.1".to_owned(), |address| address.to_string());
+    // The container's own line. For the host name `web.1` in the domain `example.com`, its names are
+    // `web.1.example.com web.1 web`.
+    let own_address = address.unwrap_or(Ipv4Addr::LOCALHOST);
     // Programs may look up their own host by the part before the first dot.
-    let short = hostname.split('.').next().filter(|short| *short != hostname && !short.is_empty());
-    let short = short.map(|short| format!(" {short}")).unwrap_or_default();
-    // `hostname -f` prints the first name.
-    let full = domain.map(|domain| format!("{hostname}.{domain} ")).unwrap_or_default();
-    text.push_str(&format!("{own}\t{full}{hostname}{short}\n"));
+    let short_name = match hostname.split_once('.') {
+        Some((short, _)) if !short.is_empty() => format!(" {short}"),
+        _ => String::new(),
+    };
+    // The name with the domain comes first, because `hostname -f` prints the first name.
+    let full_name = domain.map(|domain| format!("{hostname}.{domain} ")).unwrap_or_default();
+    text.push_str(&format!("{own_address}\t{full_name}{hostname}{short_name}\n"));
     text
 }
 
@@ -71,29 +76,36 @@ pub fn remove_hosts(hosts: &str, names: &[&str]) -> String {
     hosts.lines().filter(is_kept).map(|line| format!("{line}\n")).collect()
 }
 
-/// Creates `/etc/resolv.conf` for a container in the cluster's networks. The container uses the DNS server of
-/// its node at the address `server`, which forwards queries for other names to the name servers in `dns`, or
-/// else to the node's. If `dns` contains a loopback address, the container runs its own DNS server and uses
-/// that.
-pub fn create_network_resolv_conf(node: &str, server: IpAddr, dns: &Dns) -> String {
+/// Creates `/etc/resolv.conf` for a container in the cluster's networks. `node_conf` is the text of the
+/// node's file, and `dns` has the task's settings.
+///
+/// The container uses the DNS server of its node, at the address `server`. That server forwards queries for
+/// external names to the name servers in `dns`, or else to the node's. The exception is a loopback address in
+/// `dns`: the container then runs its own DNS server, and keeps the name servers in `dns`.
+pub fn create_network_resolv_conf(node_conf: &str, server: IpAddr, dns: &Dns) -> String {
     let mut dns = dns.clone();
     let is_loopback = |server: &String| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if !dns.servers.iter().any(is_loopback) {
         dns.servers = vec![server.to_string()];
     }
-    let given = std::mem::take(&mut dns.options);
-    let is_given =
-        |option: &str| given.iter().any(|given| given.split(':').next() == option.split(':').next());
-    dns.options.extend(NETWORK_OPTIONS.into_iter().filter(|option| !is_given(option)).map(str::to_owned));
-    dns.options.extend(given);
+    let task_options = std::mem::take(&mut dns.options);
+    for default in NETWORK_OPTIONS {
+        // The name of an option is the part before the colon, such as `ndots` in `ndots:0`.
+        let name = default.split(':').next();
+        if !task_options.iter().any(|option| option.split(':').next() == name) {
+            dns.options.push(default.to_owned());
+        }
+    }
+    dns.options.extend(task_options);
     let own_namespace = true;
-    adapt_resolv_conf(node, own_namespace, &dns)
+    adapt_resolv_conf(node_conf, own_namespace, &dns)
 }
 
-/// Adapts the node's `/etc/resolv.conf` for a container. Settings of the task replace the settings of the
-/// node. Name servers on loopback cannot be reached from another network namespace, and are left out.
-pub fn adapt_resolv_conf(node: &str, own_namespace: bool, dns: &Dns) -> String {
-    let kept = node.lines().filter(|line| {
+/// Adapts the text of the node's `/etc/resolv.conf` for a container. Settings of the task (`dns`) replace the
+/// settings of the node. If the container has its own network namespace, it cannot reach the node's name
+/// servers on loopback, so these are left out.
+pub fn adapt_resolv_conf(node_conf: &str, own_namespace: bool, dns: &Dns) -> String {
+    let kept = node_conf.lines().filter(|line| {
         let mut words = line.split_whitespace();
         match (words.next(), words.next()) {
             (Some("nameserver"), address) => {

@@ -8,14 +8,17 @@ use wharf_image::{Healthcheck, ImageConfig};
 /// Returns the health check of a container, if it has one.
 pub fn find_health_check(spec: &ContainerSpec, image: &ImageConfig) -> Option<HealthCheck> {
     let image_check = image.healthcheck.as_ref().map(convert_image_check);
-    let check = match (&spec.healthcheck, image_check) {
-        (Some(own), Some(image_check)) if own.test == HealthTest::Image => merge(own, image_check),
-        (Some(own), None) if own.test == HealthTest::Image => return None,
-        (Some(own), _) => own.clone(),
-        (None, image_check) => image_check?,
+    let check = match &spec.healthcheck {
+        // `HealthTest::Image` means that the task sets only intervals, and takes the command from the image.
+        Some(task_check) if task_check.test == HealthTest::Image => merge(task_check, image_check?),
+        Some(task_check) => task_check.clone(),
+        None => image_check?,
     };
+    if check.test == HealthTest::Disabled {
+        return None;
+    }
     // Apply Docker's defaults.
-    (check.test != HealthTest::Disabled).then(|| HealthCheck {
+    Some(HealthCheck {
         interval: value_or(check.interval, Millis::from_secs(30)),
         timeout: value_or(check.timeout, Millis::from_secs(30)),
         retries: if check.retries == 0 { 3 } else { check.retries },
@@ -25,13 +28,13 @@ pub fn find_health_check(spec: &ContainerSpec, image: &ImageConfig) -> Option<He
 }
 
 /// Combines the image's command with the intervals that the task specifies.
-fn merge(own: &HealthCheck, image_check: HealthCheck) -> HealthCheck {
+fn merge(task_check: &HealthCheck, image_check: HealthCheck) -> HealthCheck {
     HealthCheck {
-        interval: value_or(own.interval, image_check.interval),
-        timeout: value_or(own.timeout, image_check.timeout),
-        retries: if own.retries == 0 { image_check.retries } else { own.retries },
-        start_period: value_or(own.start_period, image_check.start_period),
-        start_interval: value_or(own.start_interval, image_check.start_interval),
+        interval: value_or(task_check.interval, image_check.interval),
+        timeout: value_or(task_check.timeout, image_check.timeout),
+        retries: if task_check.retries == 0 { image_check.retries } else { task_check.retries },
+        start_period: value_or(task_check.start_period, image_check.start_period),
+        start_interval: value_or(task_check.start_interval, image_check.start_interval),
         test: image_check.test,
     }
 }

@@ -10,6 +10,7 @@ use super::SpecError;
 pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &ContainerSpec) {
     let isolation = &spec.isolation;
     container.privileged = isolation.privileged;
+    // Unless the spec decides, only a privileged container may gain privileges through set-user-id programs.
     container.no_new_privileges = isolation.no_new_privileges.unwrap_or(!isolation.privileged);
     container.seccomp = isolation.seccomp.clone();
     container.apparmor.clone_from(&isolation.apparmor);
@@ -33,6 +34,7 @@ pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &Conta
     container.tty = spec.terminal.tty;
     container.stdin_open = spec.terminal.stdin_open;
     container.awaits_client = spec.terminal.awaits_client;
+    // In the spec, (0, 0) means that no size is given.
     container.terminal_size = Some(spec.terminal.size).filter(|size| *size != (0, 0));
 }
 
@@ -44,13 +46,13 @@ pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &Conta
 /// namespace.
 pub fn check_user_namespace(spec: &ContainerSpec) -> Result<(), SpecError> {
     let isolation = &spec.isolation;
-    let shared = [
+    let conflicts = [
         ("privileged", isolation.privileged),
         ("pid", isolation.host_pid || spec.shared_namespaces.pid.is_some()),
         ("ipc", isolation.ipc == cluster::IpcMode::Host || spec.shared_namespaces.ipc.is_some()),
         ("network_mode", spec.network_mode == cluster::NetworkMode::Host),
     ];
-    match shared.iter().find(|(_, is_shared)| *is_shared) {
+    match conflicts.iter().find(|(_, applies)| *applies) {
         Some((field, _)) => Err(SpecError::new(
             field,
             "not possible in the user namespace that this node creates for containers: add userns_mode: host to the service",

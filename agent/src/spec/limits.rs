@@ -6,8 +6,9 @@ use wharf_runtime::spec as runtime;
 use super::SpecError;
 use crate::tasks::task::TaskAssignment;
 
-/// The kernel's default for cpu shares, and their maximum.
+/// The kernel's default for cpu shares.
 const DEFAULT_CPU_SHARES: u64 = 1024;
+/// The kernel's maximum for cpu shares.
 const MAX_CPU_SHARES: u64 = 262_144;
 const NANOS_PER_CPU: u64 = 1_000_000_000;
 
@@ -49,11 +50,19 @@ pub fn convert_ulimit(name: &str, soft: i64, hard: i64) -> Result<runtime::Ulimi
     Ok(runtime::Ulimit { name, soft, hard })
 }
 
-/// Returns the limits of the cgroup of a task's container. The runtime can change them while the container
-/// runs.
+/// Returns the limits of the cgroup of a task's container, or no limits if the task's spec is not valid. The
+/// runtime can change them while the container runs.
 #[must_use]
 pub fn choose_cgroup_limits(task: &TaskAssignment) -> runtime::Resources {
     task.container.as_ref().map(|spec| convert_resources(task, &spec.kernel_settings)).unwrap_or_default()
+}
+
+/// Returns the cpu shares for a reservation: the default number, plus the same number for each reserved
+/// processor. So even a small reservation gives a container more time than a container without one when
+/// processors are busy.
+fn calculate_cpu_shares(reserved_nano_cpus: u64) -> u64 {
+    let extra_shares = reserved_nano_cpus.saturating_mul(DEFAULT_CPU_SHARES) / NANOS_PER_CPU;
+    (DEFAULT_CPU_SHARES + extra_shares).min(MAX_CPU_SHARES)
 }
 
 /// Converts the limits of cpu, memory and processes. `kernel_settings` contains further limits, which few
@@ -61,19 +70,15 @@ pub fn choose_cgroup_limits(task: &TaskAssignment) -> runtime::Resources {
 fn convert_resources(task: &TaskAssignment, kernel_settings: &cluster::KernelSettings) -> runtime::Resources {
     let limits = &task.resources.limits;
     let reserved = &task.resources.reservations;
-    let signed = |value: i64| (value != 0).then_some(value);
-    // Every container has the default number of shares, plus the same number for each reserved processor, so
-    // that a reservation only increases the container's share when processors are busy.
-    let shares_for =
-        |nanos: u64| DEFAULT_CPU_SHARES + nanos.saturating_mul(DEFAULT_CPU_SHARES) / NANOS_PER_CPU;
+    let non_zero_signed = |value: i64| (value != 0).then_some(value);
     runtime::Resources {
         nano_cpus: non_zero(limits.nano_cpus),
         cpu_shares: non_zero(kernel_settings.cpu_shares)
-            .or_else(|| non_zero(reserved.nano_cpus).map(|nanos| shares_for(nanos).min(MAX_CPU_SHARES))),
+            .or_else(|| non_zero(reserved.nano_cpus).map(calculate_cpu_shares)),
         cpu_period: non_zero(kernel_settings.cpu_period),
-        cpu_quota: signed(kernel_settings.cpu_quota),
+        cpu_quota: non_zero_signed(kernel_settings.cpu_quota),
         cpu_rt_period: non_zero(kernel_settings.cpu_rt_period),
-        cpu_rt_runtime: signed(kernel_settings.cpu_rt_runtime),
+        cpu_rt_runtime: non_zero_signed(kernel_settings.cpu_rt_runtime),
         cpuset: (!kernel_settings.cpuset.is_empty()).then(|| kernel_settings.cpuset.clone()),
         memory: non_zero(limits.memory),
         memory_reservation: non_zero(reserved.memory),

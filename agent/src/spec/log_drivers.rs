@@ -21,9 +21,10 @@ const DEFAULT_BUFFER_BYTES: u64 = 1 << 20;
 pub(super) struct DriverOptions<'a>(pub(super) &'a BTreeMap<String, String>);
 
 impl<'a> DriverOptions<'a> {
-    /// Rejects options that `fluentd`, `gelf` or `loki` do not have. The options of all drivers are checked
-    /// when a user creates a container or service. But stored specs with other drivers can run with unknown
-    /// options, and their next tasks must start, too.
+    /// Rejects unknown options of `fluentd`, `gelf` and `loki`.
+    ///
+    /// The options of other drivers are only checked when a user creates a container or service, not here.
+    /// Stored specs with these drivers may have unknown options, and their next tasks must still start.
     pub(super) fn check(&self, driver: LogDriver) -> Result<()> {
         if !matches!(driver, LogDriver::Fluentd | LogDriver::Gelf | LogDriver::Loki) {
             return Ok(());
@@ -140,10 +141,12 @@ impl<'a> DriverOptions<'a> {
         let default = GelfOptions::default();
         let text =
             self.find("gelf-address").context("the log driver gelf needs gelf-address: udp://HOST:PORT")?;
-        let address = text.split_once("://").filter(|(protocol, _)| ["udp", "tcp"].contains(protocol));
-        let address = address.and_then(|(protocol, address)| {
-            Some(format!("{protocol}://{}", add_default_port(address, None)?))
-        });
+        // GELF has no default port.
+        let address = match text.split_once("://") {
+            Some((protocol @ ("udp" | "tcp"), host_and_port)) => add_default_port(host_and_port, None)
+                .map(|host_and_port| format!("{protocol}://{host_and_port}")),
+            _ => None,
+        };
         let address = address.with_context(|| {
             format!("gelf-address: {text:?} must have the form udp://HOST:PORT or tcp://HOST:PORT")
         })?;
@@ -190,6 +193,7 @@ impl<'a> DriverOptions<'a> {
         let replace_invalid = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         let labels =
             labels.into_iter().map(|(name, value)| (name.chars().map(replace_invalid).collect(), value));
+        // The tenant is optional, so the parsed value is itself an `Option`. It is sent in an HTTP header.
         let tenant =
             self.parse("loki-tenant-id", None, |text| is_header_text(text).then(|| Some(text.to_owned())))?;
         Ok(LokiOptions {
@@ -236,9 +240,10 @@ impl Url {
             Some((login, host)) => (Some(decode_percent(login)?), host),
             None => (None, authority),
         };
-        let is_plain = is_header_text(path) && is_header_text(host) && !path.contains(' ');
+        // Host and path are written into the HTTP request as they are.
+        let is_safe = is_header_text(path) && is_header_text(host) && !path.contains(' ');
         let address = format!("{protocol}://{}", add_default_port(host, Some(port))?);
-        is_plain.then(|| Url {
+        is_safe.then(|| Url {
             address,
             host: host.to_owned(),
             path: path.to_owned(),
@@ -251,6 +256,7 @@ impl Url {
 fn decode_percent(text: &str) -> Option<Vec<u8>> {
     let mut parts = text.split('%');
     let mut decoded = parts.next()?.as_bytes().to_vec();
+    // Each further part begins with the two hexadecimal digits that followed a `%`.
     for part in parts {
         decoded.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
         decoded.extend_from_slice(part.get(2..)?.as_bytes());

@@ -32,6 +32,7 @@ pub struct LogContext<'a> {
 
 /// Everything that a log can say about its container.
 pub(super) struct LogFields<'a> {
+    /// The container's id, name, image and labels, as Docker's API shows them.
     source: LogSource,
     context: &'a LogContext<'a>,
     command: String,
@@ -53,6 +54,7 @@ impl<'a> LogFields<'a> {
             ..v1::Task::default()
         };
         let mut source = LogSource::new(described, spec.into());
+        // Show the image's name as the user wrote it. The spec may name a copy in the cluster's registry.
         if let Some(name) = &task.image_name {
             source.image.clone_from(name);
         }
@@ -84,7 +86,7 @@ impl<'a> LogFields<'a> {
         let LogSource { name, image, labels, project, service, .. } = &self.source;
         let tag = options.find("tag").map(|tag| self.expand(tag));
         let name_with_slash = format!("/{name}");
-        let own = match driver {
+        let driver_attributes = match driver {
             LogDriver::JsonFile => vec![("tag", tag.as_ref())],
             LogDriver::Journald => vec![("CONTAINER_NAME", Some(name)), ("IMAGE_NAME", Some(image))],
             // Of Docker's drivers, only this one keeps the slash.
@@ -107,7 +109,8 @@ impl<'a> LogFields<'a> {
             // These formats have no attributes.
             LogDriver::Local | LogDriver::Syslog | LogDriver::None => return BTreeMap::new(),
         };
-        own.into_iter()
+        driver_attributes
+            .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?.clone())))
             .chain(select(labels, options.find("labels"), options.find("labels-regex")))
             .chain(select(&self.environment, options.find("env"), options.find("env-regex")))
@@ -122,9 +125,10 @@ impl<'a> LogFields<'a> {
         while let Some((before, placeholder_start)) = remaining.split_once("{{") {
             let Some((placeholder, after)) = placeholder_start.split_once("}}") else { break };
             expanded.push_str(before);
-            expanded.push_str(
-                &self.find_value(placeholder.trim()).unwrap_or_else(|| format!("{{{{{placeholder}}}}}")),
-            );
+            match self.find_value(placeholder.trim()) {
+                Some(value) => expanded.push_str(&value),
+                None => expanded.extend(["{{", placeholder, "}}"]),
+            }
             remaining = after;
         }
         expanded.push_str(remaining);
@@ -146,6 +150,8 @@ impl<'a> LogFields<'a> {
             ".Hostname" => self.context.node_name,
             ".DaemonName" => "wharf",
             _ => {
+                // The only other known form is `index .ContainerLabels "NAME"`. A missing label expands to
+                // nothing.
                 let label = placeholder.strip_prefix("index .ContainerLabels \"")?.strip_suffix('"')?;
                 source.labels.get(label).map_or("", String::as_str)
             }
@@ -154,6 +160,7 @@ impl<'a> LogFields<'a> {
     }
 }
 
+/// Returns the first 12 digits of an id, without a prefix such as `sha256:`.
 fn shorten_id(id: &str) -> &str {
     let digits = id.split_once(':').map_or(id, |(_, digits)| digits);
     digits.get(..SHORT_ID_LENGTH).unwrap_or(digits)
@@ -165,8 +172,8 @@ fn select(
     names: Option<&str>,
     pattern: Option<&str>,
 ) -> Vec<(String, String)> {
-    // New specs have valid expressions. One that was stored without a check selects nothing, so that its
-    // tasks still start.
+    // New specs are checked, but a stored spec may have an invalid expression. It then selects nothing, so
+    // that the tasks still start.
     let pattern = pattern.and_then(|pattern| Regex::new(pattern).ok());
     let is_selected = |name: &str| {
         names.is_some_and(|names| names.split(',').any(|listed| listed.trim() == name))

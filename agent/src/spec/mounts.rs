@@ -1,5 +1,9 @@
 //! Determines the mounts of a container: the mounts of its task, and the volumes of the image that no mount
 //! of the task covers.
+//!
+//! Besides bind mounts, volumes and tmpfs, a task can mount files of its stack's *project*, the directory of
+//! the Compose file, which the user has uploaded. `MountKind::Project` is a read-only mount of such files.
+//! `MountKind::Directory` is a writable one, whose files are kept in a volume.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -63,8 +67,9 @@ pub fn volume_data_dir(volumes: &Path, name: &str) -> PathBuf {
     volumes.join(name).join("_data")
 }
 
-/// Mounts this agent's own socket where a container's spec names the endpoint of the cluster. The spec has
-/// the same path on all nodes.
+/// Replaces the source of bind mounts of the cluster's Docker API with this agent's own `socket`. A spec
+/// names that API by one fixed path, because the spec is the same on all nodes, but the real path differs
+/// between nodes.
 pub(crate) fn replace_cluster_socket(mut mounts: Vec<MountRequest>, socket: &Path) -> Vec<MountRequest> {
     for mount in &mut mounts {
         if let MountSource::Bind { path, .. } = &mut mount.source
@@ -92,10 +97,12 @@ pub fn list_mount_requests(
     image: &ImageConfig,
     volumes: &Path,
 ) -> Result<Vec<MountRequest>, SpecError> {
-    let mut anonymous = 0..;
+    // Anonymous volumes are numbered from 0, in the order of their mounts.
+    let mut anonymous_count = 0u32;
     let mut next_anonymous = || {
-        let number = anonymous.next().unwrap_or(0u32);
-        anonymous_volumes_dir(volumes, task).join(number.to_string()).join("_data")
+        let directory = anonymous_volumes_dir(volumes, task).join(anonymous_count.to_string()).join("_data");
+        anonymous_count += 1;
+        directory
     };
     let mut requests = Vec::new();
     for mount in &spec.mounts {
@@ -108,7 +115,8 @@ pub fn list_mount_requests(
             },
             MountKind::Volume { name, nocopy, subpath } => MountSource::Volume {
                 directory: match name {
-                    // Placeholders are filled in after the controller has checked the name.
+                    // The controller has checked the name, but placeholders were filled in afterwards. So
+                    // check again that it cannot lead to another directory.
                     Some(name) if name.contains('/') || name.starts_with('.') => {
                         return Err(SpecError::new("volumes", format!("{name:?} is not a name of a volume")));
                     }
@@ -121,13 +129,15 @@ pub fn list_mount_requests(
             MountKind::Directory(directory) => MountSource::Volume {
                 directory: volume_data_dir(volumes, &directory.volume),
                 copy: false,
+                // The files are in the entry `CONTENT_NAME` of the volume, unless the volume is a directory
+                // that the node already had. Such a volume has them at its top.
                 subpath: if directory.is_in_place {
                     (!directory.subpath.is_empty()).then(|| PathBuf::from(&directory.subpath))
                 } else {
                     Some(join_paths(CONTENT_NAME, &directory.subpath).into())
                 },
             },
-            // The path is set when the node has created the files.
+            // The path stays empty here. The worker sets it once the node has created the files.
             MountKind::Project { .. } => MountSource::Bind {
                 path: PathBuf::new(),
                 create: false,

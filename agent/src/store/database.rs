@@ -44,6 +44,7 @@ pub(super) fn new_builder() -> Builder {
 
 /// Opens the database file. A new file is created with access for its owner only.
 pub(super) fn open_file(path: &Path) -> Result<Database, DatabaseError> {
+    // Create the file before redb does, to set its mode.
     let opened =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
     opened.map_err(StorageError::from)?;

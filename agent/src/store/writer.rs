@@ -87,7 +87,7 @@ impl Writer {
         let failures = progress.borrow().failures;
         let reached =
             progress.wait_for(|now| now.durable_additions >= added || now.failures > failures).await;
-        // This never returns an error, because the sender lives as long as `self`.
+        // `wait_for` itself cannot fail, because the sender lives as long as `self`.
         match reached {
             Ok(now) if now.durable_additions < added => Err(StoreError::NotDurable(now.reason.clone())),
             _ => Ok(()),
@@ -127,38 +127,13 @@ impl Drop for Writer {
 impl Shared {
     /// Writes changes until the queue is closed. Changes that the disk rejects are retried after a delay.
     fn run(&self, open: &DatabaseOpener) {
-        loop {
-            // `covered` is the number of calls of `enqueue` whose changes are on the disk after this batch.
-            let (batch, covered) = {
-                let mut queue = self.queue.lock();
-                loop {
-                    match queue.pending.take() {
-                        Some(taken) => break taken,
-                        None if queue.closed => return,
-                        None => self.wake.wait(&mut queue),
-                    }
-                }
-            };
+        // `covered_additions` is the number of calls of `enqueue` whose changes are on the disk after this
+        // batch.
+        while let Some((batch, covered_additions)) = self.wait_for_batch() {
             match self.write(open, &batch) {
-                Ok(()) => self.progress.send_modify(|now| {
-                    if !now.reason.is_empty() {
-                        tracing::info!("the agent's database can be written again");
-                        now.reason = Arc::default();
-                    }
-                    now.durable_additions = covered;
-                }),
+                Ok(()) => self.report_success(covered_additions),
                 Err(error) => {
-                    let reason: Arc<str> = error.to_string().into();
-                    self.progress.send_modify(|now| {
-                        if now.reason != reason {
-                            tracing::error!(
-                                %reason,
-                                "cannot write the agent's database; check the node's disk. Containers keep running, and writing is retried"
-                            );
-                        }
-                        now.failures += 1;
-                        now.reason = reason;
-                    });
+                    self.report_failure(&error);
                     let mut queue = self.queue.lock();
                     queue.pending.restore(batch);
                     // New changes also wake this thread, but do not shorten the delay.
@@ -170,6 +145,43 @@ impl Shared {
                 }
             }
         }
+    }
+
+    /// Waits for changes, and takes all of them. Returns `None` once the queue is closed and empty.
+    fn wait_for_batch(&self) -> Option<(Batch, u64)> {
+        let mut queue = self.queue.lock();
+        loop {
+            match queue.pending.take() {
+                Some(taken) => return Some(taken),
+                None if queue.closed => return None,
+                None => self.wake.wait(&mut queue),
+            }
+        }
+    }
+
+    fn report_success(&self, durable_additions: u64) {
+        self.progress.send_modify(|progress| {
+            if !progress.reason.is_empty() {
+                tracing::info!("the agent's database can be written again");
+                progress.reason = Arc::default();
+            }
+            progress.durable_additions = durable_additions;
+        });
+    }
+
+    /// Counts a failed write. Logs its reason only if that is new.
+    fn report_failure(&self, error: &StoreError) {
+        let reason: Arc<str> = error.to_string().into();
+        self.progress.send_modify(|progress| {
+        if progress.reason != reason {
+            tracing::error!(
+                %reason,
+                "cannot write the agent's database; check the node's disk. Containers keep running, and writing is retried"
+            );
+        }
+        progress.failures += 1;
+        progress.reason = reason;
+    });
     }
 
     fn write(&self, open: &DatabaseOpener, batch: &Batch) -> Result<(), StoreError> {

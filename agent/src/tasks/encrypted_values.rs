@@ -12,11 +12,15 @@ use super::secrets::Secrets;
 /// Largest size of the inserted values in bytes. Linux allows no larger environment by default.
 const MAX_BYTES: usize = 2 << 20;
 
-/// Replaces the marks in the `variables` of a container with these `files`. `tasks_dir` is in the run
-/// directory, to which the agent and the OCI runtime write the result.
+/// Replaces the marks in the `variables` of a container with their values. `files` are the secrets and
+/// configs that the container uses. One of them holds the values, unless the container has no encrypted
+/// variables.
+///
+/// The agent and the OCI runtime later write the variables below `tasks_dir`, so that directory must be in
+/// memory.
 ///
 /// # Errors
-/// If the values would reach a disk, or cannot be read.
+/// If the values would reach a disk, cannot be read, or exceed 2 MiB.
 pub fn insert_encrypted_values(
     secrets: &Secrets,
     files: &[FileUse],

@@ -58,8 +58,9 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Runs checks until `on_change` returns a value. It is called when the container becomes healthy or
-    /// unhealthy, with the reason if the last check has failed.
+    /// Runs checks until `on_change` returns `Some`, and returns that value. `on_change` is called when the
+    /// container becomes healthy or unhealthy. Its second argument is the reason why the last check has
+    /// failed, or empty.
     pub async fn run<T>(mut self, mut on_change: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
         let mut tracker = HealthTracker::new(&self.check, self.health);
         if self.is_awaited {
@@ -77,8 +78,8 @@ impl HealthMonitor {
             let started = now_millis();
             let output = match self.run_check().await {
                 Ok(output) => output,
-                // The task's runner handles the end of the container. The health of a paused container is
-                // unknown.
+                // These are no results. Other code notices and handles the end of the container, and the
+                // health of a paused container is unknown.
                 Err(RuntimeError::NotRunning(_) | RuntimeError::NotFound(_) | RuntimeError::Paused(_)) => {
                     continue;
                 }
@@ -124,7 +125,8 @@ impl HealthMonitor {
     /// Adds a result to the log for users.
     fn log_result(&self, started: u64, output: &ExecOutput, failure: Option<&str>, failing_streak: u32) {
         let text = match (output.code, failure) {
-            // The description of the failure contains the output.
+            // The check has timed out, so it has no exit code. The description of the failure says that, and
+            // contains the output.
             (None, Some(failure)) => failure.to_owned(),
             _ => String::from_utf8_lossy(&output.output).into_owned(),
         };

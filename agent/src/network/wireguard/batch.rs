@@ -96,12 +96,14 @@ impl Batch {
 }
 
 impl Group {
+    /// Returns whether a datagram with this destination and length can be appended to the group.
     fn accepts(&self, to: SocketAddrV4, length: usize) -> bool {
         let bytes = self.end - self.start;
-        // A shorter datagram is the last one of its group.
+        // Only the last datagram of a group may be shorter than the first, so a shorter one closes the group.
+        let has_only_full_datagrams = bytes.is_multiple_of(self.length);
         self.to == to
             && length <= self.length
-            && bytes.is_multiple_of(self.length)
+            && has_only_full_datagrams
             && bytes < self.length * MAX_DATAGRAMS
             && bytes + length <= MAX_BYTES
     }

@@ -26,25 +26,28 @@ pub(super) const TAG_BYTES: Range<usize> = 1..4;
 pub(super) const NO_TAG: Tag = [0; 3];
 /// Type of the message that initiates a handshake.
 const HANDSHAKE_INITIATION: u8 = 1;
-/// Interval between datagrams that keep a way through NAT open. Linux forgets one after 30 s.
+/// Interval between the datagrams that keep a mapping in a NAT gateway alive. Linux forgets a mapping after
+/// 30 s.
 pub(in crate::network) const KEEPALIVE_SECONDS: u16 = 10;
 /// Keepalive interval where a relay is involved. It decides how soon the loss of a path is noticed, and
 /// another path is used.
 const RELAY_KEEPALIVE: Duration = Duration::from_secs(2);
-/// Time after the last packet in which two nodes behind NAT look for a direct way, or keep it open.
+/// Time after their last packet for which two nodes behind NAT keep looking for a direct path, or keep it
+/// open.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
-/// Short name of a node for relays. If several nodes have the same, all get the datagram, and one can decrypt
-/// it.
+/// Short name by which a relay identifies the receiver of a datagram. If several nodes have the same tag, all
+/// of them get the datagram, and only one can decrypt it.
 pub(super) type Tag = [u8; 3];
 
 /// Returns the tag of the node with this address on the device. It is never `NO_TAG`.
 pub(super) fn derive_tag(tunnel_address: Ipv6Addr) -> Tag {
+    // The remainder plus one lies between 1 and 0xffffff, so it fits into three bytes and is not 0.
     let [.., a, b, c] = (tunnel_address.to_bits() % 0xff_ffff + 1).to_be_bytes();
     [a, b, c]
 }
 
-/// Facts on which the ways to all nodes depend.
+/// Facts on which the paths to all nodes depend.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PathConditions {
     pub(super) now: Instant,
@@ -59,39 +62,40 @@ pub(super) struct PathConditions {
 pub(super) struct Endpoints {
     /// The node as the controllers have described it.
     pub(super) peer: Peer,
-    /// Sender and time of its last authentic datagram that took no relay.
-    heard: Option<(SocketAddrV4, Instant)>,
-    /// Time of the last packet to or from it.
-    used: Option<Instant>,
-    /// Time of the last keepalive to it.
-    kept_open: Option<Instant>,
+    /// Source address and time of the last authentic datagram that came from the node without a relay.
+    last_heard: Option<(SocketAddrV4, Instant)>,
+    /// Time of the last packet to or from the node. Keepalives don't count.
+    last_used: Option<Instant>,
+    /// Time of the last keepalive to the node.
+    last_keepalive: Option<Instant>,
 }
 
 impl Endpoints {
     pub(super) fn new(peer: Peer) -> Self {
-        Endpoints { peer, heard: None, used: None, kept_open: None }
+        Endpoints { peer, last_heard: None, last_used: None, last_keepalive: None }
     }
 
     /// Records an authentic datagram that took no relay.
     pub(super) fn mark_heard(&mut self, from: SocketAddrV4, now: Instant) {
-        self.heard = Some((from, now));
+        self.last_heard = Some((from, now));
     }
 
     pub(super) fn mark_used(&mut self, now: Instant) {
-        self.used = Some(now);
+        self.last_used = Some(now);
     }
 
     fn keepalive_interval(&self) -> Duration {
         match self.peer.way {
+            // The node is reached through a relay, is this node's relay, or uses this node as its relay.
             PeerPath::Relayed | PeerPath::Relay | PeerPath::Client => RELAY_KEEPALIVE,
             _ => Duration::from_secs(KEEPALIVE_SECONDS.into()),
         }
     }
 
-    /// Returns the address from which the node was heard, unless two of its keepalives in a row were lost
-    /// since.
+    /// Returns the source address of the node's last datagram, if that datagram is recent. After three
+    /// keepalive intervals, two keepalives in a row have been lost, and the address is no longer trusted.
     pub(super) fn find_live(&self, now: Instant) -> Option<SocketAddrV4> {
-        let (address, time) = self.heard?;
+        let (address, time) = self.last_heard?;
         (now.duration_since(time) < self.keepalive_interval() * 3).then_some(address)
     }
 
@@ -106,40 +110,47 @@ impl Endpoints {
         if let Some(address) = self.find_direct(now) {
             return vec![address];
         }
-        let heard = self.heard.map(|(address, _)| address);
-        let known = self.peer.router_endpoint.into_iter().chain([self.peer.endpoint]);
-        heard.into_iter().chain(known.filter(|address| Some(*address) != heard)).collect()
+        // The last source address comes first, then the node's NAT gateway, then its own address.
+        let heard = self.last_heard.map(|(address, _)| address);
+        let reported = self.peer.router_endpoint.into_iter().chain([self.peer.endpoint]);
+        heard.into_iter().chain(reported.filter(|address| Some(*address) != heard)).collect()
     }
 
-    /// Returns whether a keepalive is due, and counts it as sent. Two nodes that a relay connects send none
-    /// while they are idle, so the cost does not grow with the square of their number.
+    /// Returns whether a keepalive is due, and counts it as sent.
     pub(super) fn take_keepalive(&mut self, conditions: PathConditions) -> bool {
         let is_within = |time: Option<Instant>, limit| {
             time.is_some_and(|time| conditions.now.duration_since(time) < limit)
         };
         let is_needed = match self.peer.way {
-            PeerPath::Relayed if conditions.has_relays => is_within(self.used, IDLE_TIME),
+            // Two nodes that a relay can connect send no keepalives while they are idle. Otherwise the cost
+            // would grow with the square of the number of such nodes.
+            PeerPath::Relayed if conditions.has_relays => is_within(self.last_used, IDLE_TIME),
             way => way.passes_nat(),
         };
-        let is_due = is_needed && !is_within(self.kept_open, self.keepalive_interval());
+        let is_due = is_needed && !is_within(self.last_keepalive, self.keepalive_interval());
         if is_due {
-            self.kept_open = Some(conditions.now);
+            self.last_keepalive = Some(conditions.now);
         }
         is_due
     }
 
-    /// Returns whether the node is not heard although it should be. It may have lost the session, and cannot
-    /// reach this node to begin another.
+    /// Returns whether nothing has arrived from the node recently, and no relay leads to it. The node may
+    /// have lost the session and be unable to reach this node, so this node must begin a new handshake.
     pub(super) fn is_silent(&self, conditions: PathConditions) -> bool {
         self.find_live(conditions.now).is_none() && self.find_relay(conditions).is_none()
     }
 
+    /// Returns the relay through which the node is reached, if it needs one and one answers.
     fn find_relay(&self, conditions: PathConditions) -> Option<SocketAddrV4> {
         if self.peer.way == PeerPath::Relayed { conditions.relay } else { None }
     }
 
-    /// Adds a datagram for the node to `out`, as [`Batch::push`] does. If its address is not known, a
-    /// handshake goes to all candidates.
+    /// Adds a datagram for the node to `out`. `fill` writes the datagram into a buffer of `max_length` bytes,
+    /// and returns its length.
+    ///
+    /// If the node's address is known, the datagram goes there. Otherwise it goes to the relay or, without
+    /// one, to the first candidate. A handshake then goes to all other candidates as well, to find a direct
+    /// path.
     pub(super) fn push(
         &self,
         conditions: PathConditions,
@@ -150,6 +161,7 @@ impl Endpoints {
         if let Some(address) = self.find_direct(conditions.now) {
             return out.push(address, max_length, fill);
         }
+        // The list is never empty, because it always contains the node's own address.
         let mut candidates = self.list_candidates(conditions.now);
         let (address, tag) = match self.find_relay(conditions) {
             Some(relay) => (relay, derive_tag(self.peer.tunnel_address)),
@@ -158,14 +170,20 @@ impl Endpoints {
         let mut handshake = None;
         out.push(address, max_length, |buffer| {
             let length = fill(buffer);
+            // The length is 0 if `fill` has nothing to send.
             if length >= TAG_BYTES.end {
-                handshake = (buffer[0] == HANDSHAKE_INITIATION).then(|| buffer[..length].to_vec());
+                // Copy the handshake before it is tagged, because the copies take no relay.
+                if buffer[0] == HANDSHAKE_INITIATION {
+                    handshake = Some(buffer[..length].to_vec());
+                }
                 buffer[TAG_BYTES].copy_from_slice(&tag);
             }
             length
         });
         if let Some(handshake) = handshake {
-            candidates.into_iter().for_each(|candidate| out.push_copy(candidate, &handshake));
+            for candidate in candidates {
+                out.push_copy(candidate, &handshake);
+            }
         }
     }
 }

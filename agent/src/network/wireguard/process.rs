@@ -1,7 +1,9 @@
-//! Encryption process: WireGuard in user space, for kernels without it, and for relays and their clients. The
-//! agent starts the process, and it keeps running when the agent stops, so that traffic continues. It has no
-//! privileges except access to its device and its sockets. It generates the keys, and the private ones never
-//! leave it.
+//! Encryption process: WireGuard in user space. It runs on nodes whose kernel has no WireGuard, and on relays
+//! and their clients. A relay forwards datagrams between nodes that cannot reach each other.
+//!
+//! The agent starts the process, and the process keeps running when the agent stops, so that traffic
+//! continues. It has no privileges except access to its device and its sockets. It generates the keys, and
+//! the private keys never leave it.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, IoSliceMut, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
@@ -147,8 +149,8 @@ fn handle_request(
             let key = sessions.lock().public_key();
             return writeln!(stream, "{}", serde_json::to_string(&key)?);
         }
-        // The node has another address now, so the agent starts another process. Or there is nothing to
-        // encrypt.
+        // `SetPeers` with other addresses means that the node's address has changed, and the agent will start
+        // a new process. `Stop` means that there is nothing to encrypt any more.
         Request::SetPeers { .. } | Request::Stop => std::process::exit(0),
     };
     let mut out = Batch::default();
@@ -193,11 +195,12 @@ fn forward_packets(device: &mut TunDevice, socket: &UdpSocket, sessions: &Mutex<
                 }
             }
         }
-        // An error with one datagram doesn't affect the next one.
+        // An error is ignored, because it doesn't affect the next datagram.
         if !from_socket.is_empty()
-            && let Ok((from, bytes, datagram_length)) = receive(socket, &mut datagrams, &mut control_buffer)
+            && let Ok(received) = receive(socket, &mut datagrams, &mut control_buffer)
         {
-            for datagram in datagrams[..bytes].chunks_mut(datagram_length) {
+            let Received { from, total_length, datagram_length } = received;
+            for datagram in datagrams[..total_length].chunks_mut(datagram_length) {
                 if let Some(packet) = sessions.decrypt(datagram, from, &mut buffer, &mut out) {
                     device.write_packet(packet);
                 }
@@ -213,13 +216,16 @@ fn forward_packets(device: &mut TunDevice, socket: &UdpSocket, sessions: &Mutex<
     }
 }
 
-/// Receives datagrams from one node. Returns the sender, the number of bytes, and the length of each datagram
-/// except the last one, which may be shorter.
-fn receive(
-    socket: &UdpSocket,
-    buffer: &mut [u8],
-    control_buffer: &mut [u8],
-) -> nix::Result<(SocketAddrV4, usize, usize)> {
+/// Datagrams of one sender, which the kernel has put into the buffer one after the other.
+struct Received {
+    from: SocketAddrV4,
+    total_length: usize,
+    /// Length of each datagram except the last one, which may be shorter. It is at least 1.
+    datagram_length: usize,
+}
+
+/// Receives one or several datagrams from one node, without waiting.
+fn receive(socket: &UdpSocket, buffer: &mut [u8], control_buffer: &mut [u8]) -> nix::Result<Received> {
     let mut parts = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_DONTWAIT;
     let received = recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut parts, Some(control_buffer), flags)?;
@@ -228,5 +234,8 @@ fn receive(
         _ => None,
     });
     let from = received.address.ok_or(Errno::EINVAL)?;
-    Ok((from.into(), received.bytes, datagram_length.unwrap_or(received.bytes).max(1)))
+    // The kernel reports no length if there is only one datagram. That one may be empty, but `chunks_mut`
+    // panics on 0.
+    let datagram_length = datagram_length.unwrap_or(received.bytes).max(1);
+    Ok(Received { from: from.into(), total_length: received.bytes, datagram_length })
 }

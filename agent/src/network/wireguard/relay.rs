@@ -1,5 +1,6 @@
-//! Passes datagrams on between nodes that do not reach each other (see `endpoints.rs`). This module performs
-//! no I/O.
+//! Makes this node a *relay*: it passes WireGuard datagrams on between nodes that do not reach each other,
+//! its *clients*. A datagram names its receiver by a *tag*, a short hash of that node's address (see
+//! `endpoints.rs`). This module performs no I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddrV4;
@@ -20,12 +21,15 @@ impl RelayClients {
         self.receivers.entry(tag).or_default().insert(address);
     }
 
-    /// Adds a client's datagram to `out` for the client with this tag. Datagrams of strangers go nowhere.
+    /// Adds a client's datagram to `out` for each client with this tag. Datagrams from other senders are
+    /// dropped.
     pub(super) fn pass_on(&self, datagram: &[u8], from: SocketAddrV4, tag: Tag, out: &mut Batch) {
         if self.senders.contains(&from)
             && let Some(receivers) = self.receivers.get(&tag)
         {
-            receivers.iter().for_each(|to| out.push_copy(*to, datagram));
+            for receiver in receivers {
+                out.push_copy(*receiver, datagram);
+            }
         }
     }
 }

@@ -8,6 +8,9 @@
 //! previous one, and reports only the newest key to the controllers. When another node receives the new key
 //! from them, it initiates a handshake with this key. After the handshake, both nodes use the new session.
 //! Nodes need not act at the same time.
+//!
+//! Nodes that cannot reach each other send their datagrams through a third node, a *relay*, and are its
+//! *clients*. Such a datagram carries a *tag* that names its receiver (`endpoints.rs`).
 
 #[cfg(test)]
 mod tests;
@@ -38,6 +41,9 @@ const MAX_CONTROL_MESSAGE: usize = 148;
 const HANDSHAKES_PER_SECOND: u64 = 500;
 /// Type of the message that asks the sender of a handshake to prove its address.
 const COOKIE_REPLY: u8 = 3;
+/// Number of low bits in WireGuard's 32-bit receiver index that `boringtun` uses itself. The upper 24 bits
+/// are the index of a `Session`.
+const LIBRARY_INDEX_BITS: u32 = 8;
 /// Maximum number of packets that wait for a session with a node.
 const MAX_WAITING_PACKETS: usize = 64;
 
@@ -46,7 +52,7 @@ const MAX_WAITING_PACKETS: usize = 64;
 pub(super) struct Sessions {
     /// This node's address on the WireGuard device.
     address: Ipv6Addr,
-    /// Keys of this node: the newest one is the last, after the previous one if that is still in use.
+    /// One or two keys of this node, the newest one last.
     local_keys: Vec<LocalKey>,
     /// Other nodes by their addresses on the device.
     nodes: BTreeMap<Ipv6Addr, RemoteNode>,
@@ -134,9 +140,9 @@ impl RemoteNode {
         if !self.waiting.is_empty()
             && let Some(session) = find_latest(&mut self.sessions)
         {
-            self.waiting
-                .drain(..)
-                .for_each(|packet| session.encrypt(&packet, &self.endpoints, conditions, out));
+            for packet in self.waiting.drain(..) {
+                session.encrypt(&packet, &self.endpoints, conditions, out);
+            }
         }
     }
 }
@@ -212,6 +218,7 @@ impl Sessions {
     /// Encrypts a packet for the node with its destination address.
     pub(super) fn encrypt(&mut self, packet: &[u8], out: &mut Batch) {
         let Some((from, to)) = packet_addresses(packet) else { return };
+        // Other nodes accept only packets with this node's own address as their source.
         if from != self.address {
             return;
         }
@@ -235,8 +242,9 @@ impl Sessions {
         buffer: &'a mut [u8],
         out: &mut Batch,
     ) -> Option<&'a [u8]> {
-        // A tagged datagram is for a relay to pass on. It is decrypted here only if it has this node's own
-        // tag.
+        // A datagram with a tag either asks this node to relay it, or has come to this node through a relay.
+        // Tags are not unique, so both can apply. The tag is cleared before decrypting, because WireGuard
+        // expects zeros in its place.
         let tag: Tag = datagram.get(TAG_BYTES)?.try_into().ok()?;
         if tag != NO_TAG {
             self.clients.pass_on(datagram, from, tag, out);
@@ -246,34 +254,29 @@ impl Sessions {
             datagram[TAG_BYTES].copy_from_slice(&NO_TAG);
         }
         let datagram = &*datagram;
-        // The lowest 8 bits of a receiver index belong to `boringtun`, and the others are the index of the
-        // session.
         let index = match Tunn::parse_incoming_packet(datagram).ok()? {
             Packet::HandshakeInit(handshake) => self.accept_handshake(&handshake, datagram, from, out)?,
-            Packet::HandshakeResponse(response) => response.receiver_idx >> 8,
-            Packet::PacketCookieReply(cookie) => cookie.receiver_idx >> 8,
-            Packet::PacketData(data) => data.receiver_idx >> 8,
+            Packet::HandshakeResponse(response) => response.receiver_idx >> LIBRARY_INDEX_BITS,
+            Packet::PacketCookieReply(cookie) => cookie.receiver_idx >> LIBRARY_INDEX_BITS,
+            Packet::PacketData(data) => data.receiver_idx >> LIBRARY_INDEX_BITS,
         };
         let address = *self.nodes_by_index.get(&index)?;
         let node = self.nodes.get_mut(&address)?;
         let session = node.sessions.iter_mut().find(|session| session.index == index)?;
         // The other node sends from its address on the device. If it uses the kernel's WireGuard, it has an
         // address for each key instead.
-        let sources = [address, derive_key_address(session.remote)];
+        let allowed_sources = [address, derive_key_address(session.remote)];
         let result = session.tunnel.decapsulate(Some((*from.ip()).into()), datagram, buffer);
-        // Cookies prove nothing about a sender: anybody can cause or repeat one.
-        let is_authentic = match &result {
-            TunnResult::Err(_) => false,
-            TunnResult::WriteToNetwork(message) => message.first() != Some(&COOKIE_REPLY),
-            _ => datagram[0] != COOKIE_REPLY,
-        };
-        if is_authentic && tag == NO_TAG {
+        // Remember where the node is. A relayed datagram does not tell that, because `from` is the relay's
+        // address.
+        if is_authentic(datagram, &result) && tag == NO_TAG {
             node.endpoints.mark_heard(from, self.conditions.now);
             if node.endpoints.peer.way == PeerPath::Client {
                 self.clients.insert(derive_tag(address), from);
             }
         }
         let packet = match result {
+            // The datagram needs an answer, such as the response to a handshake.
             TunnResult::WriteToNetwork(message) => {
                 node.endpoints.push(self.conditions, out, message.len(), |buffer| {
                     buffer.copy_from_slice(message);
@@ -281,16 +284,20 @@ impl Sessions {
                 });
                 None
             }
-            // The source address must belong to the node that sent the packet.
+            // The datagram contained a packet. Its source address must belong to the node that sent it.
             TunnResult::WriteToTunnelV6(packet, _) => {
                 node.endpoints.mark_used(self.conditions.now);
                 let packet: &[u8] = packet;
-                let is_valid = |(from, to)| to == self.address && sources.contains(&from);
-                Some(packet).filter(|packet| packet_addresses(packet).is_some_and(is_valid))
+                let is_valid = packet_addresses(packet).is_some_and(|(source, destination)| {
+                    destination == self.address && allowed_sources.contains(&source)
+                });
+                is_valid.then_some(packet)
             }
             TunnResult::Done => None,
+            // Nodes send only IPv6 through the device.
             TunnResult::Err(_) | TunnResult::WriteToTunnelV4(..) => return None,
         };
+        // The datagram may have completed a handshake.
         node.send_waiting(self.conditions, out);
         packet
     }
@@ -298,21 +305,12 @@ impl Sessions {
     /// Runs the timers of all sessions: they renew sessions that are in use, let others expire, repeat
     /// handshakes without a response and send keepalives. Must be called several times per second.
     pub(super) fn run_timers(&mut self, now: Instant, out: &mut Batch) {
-        let list_live = |way| {
-            let nodes = self.nodes.iter().filter(move |(_, node)| node.endpoints.peer.way == way);
-            nodes.filter_map(move |(address, node)| Some((*address, node.endpoints.find_live(now)?)))
-        };
-        // All clients prefer the same relay, so that two of them meet there.
-        let relay = list_live(PeerPath::Relay).next().map(|(_, endpoint)| endpoint);
-        let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == PeerPath::Relay);
-        self.conditions = PathConditions { now, relay, has_relays };
-        self.clients = RelayClients::default();
-        for (address, endpoint) in list_live(PeerPath::Client) {
-            self.clients.insert(derive_tag(address), endpoint);
-        }
+        self.update_relays(now);
         self.send_keepalives(out);
-        // The limiter itself ignores this call until a second has passed since the last reset.
-        self.local_keys.iter().for_each(|key| key.limiter.reset_count());
+        for key in &self.local_keys {
+            // The limiter itself ignores this call until a second has passed since the last reset.
+            key.limiter.reset_count();
+        }
         for node in self.nodes.values_mut() {
             for session in &mut node.sessions {
                 node.endpoints.push(self.conditions, out, MAX_CONTROL_MESSAGE, |buffer| {
@@ -322,7 +320,25 @@ impl Sessions {
         }
     }
 
-    /// Keeps the ways through NAT open, and looks for direct ones.
+    /// Sets the time, chooses this node's relay, and lists this node's clients. Only nodes from which a
+    /// datagram has arrived recently are considered.
+    fn update_relays(&mut self, now: Instant) {
+        let list_live = |way| {
+            let nodes = self.nodes.iter().filter(move |(_, node)| node.endpoints.peer.way == way);
+            nodes.filter_map(move |(address, node)| Some((*address, node.endpoints.find_live(now)?)))
+        };
+        // The nodes are sorted by address, so all clients prefer the same relay, and two of them meet there.
+        let relay = list_live(PeerPath::Relay).next().map(|(_, endpoint)| endpoint);
+        let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == PeerPath::Relay);
+        self.conditions = PathConditions { now, relay, has_relays };
+        self.clients = RelayClients::default();
+        for (address, endpoint) in list_live(PeerPath::Client) {
+            self.clients.insert(derive_tag(address), endpoint);
+        }
+    }
+
+    /// Sends the keepalives that are due. They keep the mappings in NAT gateways alive, and look for direct
+    /// paths. A node that has no session or has fallen silent gets a new handshake.
     fn send_keepalives(&mut self, out: &mut Batch) {
         let mut silent = Vec::new();
         for (address, node) in &mut self.nodes {
@@ -334,7 +350,8 @@ impl Sessions {
                 silent.push(*address);
             }
             let Some(session) = session else { continue };
-            // Each address gets a datagram of its own, because WireGuard drops copies.
+            // A keepalive is an empty packet. It is encrypted anew for each address, because WireGuard drops
+            // copies as replays.
             for candidate in node.endpoints.list_candidates(self.conditions.now) {
                 out.push(candidate, MAX_CONTROL_MESSAGE, |buffer| {
                     message_length(&session.tunnel.encapsulate(&[], buffer))
@@ -363,6 +380,7 @@ impl Sessions {
                         parse_handshake_anon(&local_key.secret, &local_key.public, handshake).ok()?;
                     let local = local_key.public_key();
                     let remote = Key(parsed.peer_static_public);
+                    // A key that the node has replaced stays valid as long as a session with it exists.
                     let has_key = |node: &RemoteNode| {
                         node.endpoints.peer.keys.all().any(|key| key == remote)
                             || node.sessions.iter().any(|session| session.remote == remote)
@@ -408,7 +426,7 @@ impl Sessions {
             return Some(session.index);
         }
         let local_key = self.local_keys.iter().find(|key| key.public_key() == local)?;
-        // WireGuard's session indices have 32 bits. The library `boringtun` uses the lowest 8 itself.
+        // Find a free index of 24 bits.
         while self.nodes_by_index.contains_key(&self.next_index) {
             self.next_index = (self.next_index + 1) & 0xff_ffff;
         }
@@ -437,6 +455,17 @@ impl Sessions {
         self.nodes_by_index.retain(|index, address| {
             nodes.get(address).is_some_and(|node| node.sessions.iter().any(|session| session.index == *index))
         });
+    }
+}
+
+/// Returns whether the result of decrypting a datagram proves that its sender has the session's key. Cookie
+/// replies prove nothing, whether this node receives one or must answer with one: anybody can cause or repeat
+/// them.
+fn is_authentic(datagram: &[u8], result: &TunnResult<'_>) -> bool {
+    match result {
+        TunnResult::Err(_) => false,
+        TunnResult::WriteToNetwork(answer) => answer.first() != Some(&COOKIE_REPLY),
+        _ => datagram[0] != COOKIE_REPLY,
     }
 }
 

@@ -67,7 +67,8 @@ impl TunDevice {
 
     /// Writes a packet to the device. It may be merged with others until [`TunDevice::flush`] is called.
     pub(super) fn write_packet(&mut self, packet: &[u8]) {
-        if !self.supports_merging || !self.merged.add(packet) {
+        let is_merged = self.supports_merging && self.merged.add(packet);
+        if !is_merged {
             self.flush();
             self.merged.start(packet);
         }
@@ -78,7 +79,10 @@ impl TunDevice {
     pub(super) fn flush(&mut self) {
         if self.merged.packets > 1 {
             let written = self.file.write(self.merged.finish());
-            self.supports_merging = !written.is_err_and(|error| error.raw_os_error() == Some(libc::EINVAL));
+            // An older kernel refuses merged packets with `EINVAL`. These packets are lost, and later ones
+            // are written singly.
+            let is_refused = written.is_err_and(|error| error.raw_os_error() == Some(libc::EINVAL));
+            self.supports_merging = !is_refused;
         } else if self.merged.packets == 1 {
             // The device may be down. The agent detects and repairs that.
             let _ = self.file.write(&self.merged.bytes);
@@ -119,14 +123,16 @@ impl MergedPackets {
         let payload_length = self.bytes.len().saturating_sub(VIRTIO_HEADER + HEADERS);
         let is_equal =
             |range: std::ops::Range<usize>| packet[range.clone()] == self.bytes[VIRTIO_HEADER..][range];
-        // A packet that is shorter than the first one must be the last one.
+        // More packets may follow if all packets so far have the full length. A shorter packet must be the
+        // last one.
         let is_open = (1..MAX_PACKETS).contains(&self.packets)
             && self.length > 0
             && payload_length == self.packets * self.length;
         let has_room = self.bytes.len() + packet.len() < MAX_BYTES;
         let has_matching_size = packet.len() > HEADERS && packet.len() <= HEADERS + self.length;
         // Byte 6 is the protocol that follows the IPv6 header. All header fields must be equal, except the
-        // lengths and the checksum.
+        // lengths and the checksum. Bytes 0 to 3 are the version, traffic class and flow label. Bytes 6 to 43
+        // are the protocol, hop limit, addresses and UDP ports.
         let has_matching_headers =
             || packet[6] == libc::IPPROTO_UDP as u8 && is_equal(0..4) && is_equal(6..IPV6_HEADER + 4);
         let fits = is_open && has_room && has_matching_size && has_matching_headers();
@@ -146,7 +152,8 @@ impl MergedPackets {
         // The payload length of IPv6, and the length of UDP.
         packet[4..6].copy_from_slice(&length.to_be_bytes());
         packet[IPV6_HEADER + 4..IPV6_HEADER + 6].copy_from_slice(&length.to_be_bytes());
-        // Checksum of the pseudo header. The kernel adds the payload and complements the result.
+        // Checksum of the pseudo header: both addresses, the length and the protocol. The kernel adds the
+        // payload and complements the result.
         let words = packet[8..IPV6_HEADER]
             .chunks_exact(2)
             .map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]])));
@@ -156,7 +163,8 @@ impl MergedPackets {
         }
         packet[IPV6_HEADER + 6..HEADERS].copy_from_slice(&(sum as u16).to_be_bytes());
         header[..2].copy_from_slice(&[NEEDS_CHECKSUM, GSO_UDP]);
-        // Fields `hdr_len`, `gso_size`, `csum_start` and `csum_offset` of the header.
+        // Fields `hdr_len`, `gso_size`, `csum_start` and `csum_offset` of the header. The checksum is at
+        // offset 6 of the UDP header.
         let fields = [HEADERS as u16, size, IPV6_HEADER as u16, 6];
         for (to, field) in header[2..].chunks_exact_mut(2).zip(fields) {
             to.copy_from_slice(&field.to_ne_bytes());

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use wharf_cluster::model::{ContainerHealth as Health, HealthCheck};
 
-/// Shortest and longest delay of an early check.
+/// Shortest and longest delay of an *early check*: an additional check that notices sooner that a starting
+/// container has become healthy.
 const MIN_EARLY_DELAY: Duration = Duration::from_millis(100);
 const MAX_EARLY_DELAY: Duration = Duration::from_secs(5);
 /// The delay of an early check is this fraction of the container's age.
@@ -32,7 +33,8 @@ pub struct HealthTracker {
     retries: u32,
     failures: u32,
     health: Health,
-    /// Age from which the next failure counts; `None` without early checks.
+    /// Age of the container at which the next regular check is due. A check before this age is an early
+    /// check, whose failure does not count. `None` if there are no early checks.
     next_regular_check: Option<Duration>,
 }
 
