@@ -1,4 +1,5 @@
-//! Reads the counters of this node and its containers for a scrape, and for the history.
+//! Reads the resource usage of this node and its containers, for metrics scrapes and for the usage history
+//! that the agent keeps.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -33,6 +34,7 @@ pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
     let volumes = worker.volumes_dir().to_owned();
     let machine = tokio::task::spawn_blocking(move || read_machine(&volumes)).await.unwrap_or_default();
 
+    // The ages of the standby copies that this node keeps of other nodes' volumes.
     let standby_ages = worker.standbys().list_ages();
     NodeUsage {
         containers,
@@ -92,9 +94,16 @@ fn convert_cpu(cpu: &procfs::CpuTime) -> CpuTimes {
 /// of mounts, which grows with each container.
 fn find_mount_point(path: &Path) -> &Path {
     let read_device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let mut existing = path.ancestors().filter_map(|path| Some((path, read_device(path)?))).peekable();
-    let device = existing.peek().map(|(_, device)| *device);
-    existing.take_while(|(_, other)| Some(*other) == device).last().map_or(path, |(path, _)| path)
+    // The path may not exist yet. The first ancestor that exists determines the device.
+    let mut existing = path.ancestors().filter_map(|ancestor| Some((ancestor, read_device(ancestor)?)));
+    let Some((mut highest, device)) = existing.next() else { return path };
+    for (ancestor, ancestor_device) in existing {
+        if ancestor_device != device {
+            break;
+        }
+        highest = ancestor;
+    }
+    highest
 }
 
 fn read_file_system(path: &Path) -> Option<FileSystemUsage> {

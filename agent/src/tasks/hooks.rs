@@ -10,11 +10,13 @@ use wharf_runtime::spec::User;
 
 use crate::tasks::health::format_output;
 
-/// Runs hooks one after another, with one timeout for all of them. If one fails, the remaining ones do not
-/// run. `kind` names them in messages, such as `post_start`. `on_success` is called after each hook.
+/// Runs hooks one after another in the container `id`, with one timeout for all of them. If one fails, the
+/// remaining ones do not run. `kind` names them in messages, such as `post_start`. `on_success` is called
+/// after each successful hook.
 ///
 /// # Errors
-/// If a hook fails, cannot be run, or exceeds the timeout. Returns a message for users.
+/// If a hook fails, cannot be run, or exceeds the timeout, or if `on_success` fails. Returns a message for
+/// users.
 pub(crate) async fn run(
     runtime: &Arc<dyn ContainerRuntime>,
     id: &str,

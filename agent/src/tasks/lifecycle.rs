@@ -27,10 +27,11 @@ use wharf_proto::{
 
 use crate::tasks::task::TaskAssignment;
 
-/// Delays between restarts, as in Docker. A program that ran for `STABLE_TIME` starts again after the first
-/// delay.
+/// Delay before the first restart. As in Docker, each further restart doubles it.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
+/// Longest delay before a restart.
 const MAX_DELAY: Duration = Duration::from_secs(60);
+/// Run time after which the backoff begins again with `FIRST_DELAY`.
 const STABLE_TIME: Duration = Duration::from_secs(10);
 
 /// Record of a standalone container. It is stored with the status of the task.
@@ -98,8 +99,8 @@ impl ContainerRestartPolicy {
         self.max_retries == 0 || record.state.restarts < self.max_retries
     }
 
-    /// Returns whether the program of a container that was started before starts when the node has started.
-    /// `code` is the code of its last exit.
+    /// Returns whether the program starts by itself after a restart of the machine. A container that was only
+    /// created and never started does not. `code` is the code of the program's last exit.
     #[must_use]
     pub fn starts_with_node(&self, record: &ContainerRecord, code: i32) -> bool {
         record.state.phase != ContainerPhase::Created
@@ -133,8 +134,9 @@ impl ContainerRecord {
         self.state.finished = Some(finished);
         self.state.health = None;
         if policy.restarts_after_exit(self, code) {
-            let is_first = self.restart_delay.is_zero() || ran_for >= STABLE_TIME;
-            self.restart_delay = if is_first { FIRST_DELAY } else { (self.restart_delay * 2).min(MAX_DELAY) };
+            let resets_backoff = self.restart_delay.is_zero() || ran_for >= STABLE_TIME;
+            self.restart_delay =
+                if resets_backoff { FIRST_DELAY } else { (self.restart_delay * 2).min(MAX_DELAY) };
             self.state.phase = ContainerPhase::Restarting;
             self.state.restarts += 1;
         } else {
@@ -217,6 +219,7 @@ impl TryFrom<v1::UpdateContainer> for SettingsChange {
             extra_hosts: message.extra_hosts.map(|hosts| convert_extra_hosts(hosts.entries)).transpose()?,
             mac_address: match message.mac_address {
                 Some(address) if !address.is_empty() => Some(parse_mac_address(&address)?),
+                // The address is unchanged (`None`), or reset to the default (empty).
                 address => address,
             },
         })

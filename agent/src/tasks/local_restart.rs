@@ -1,6 +1,6 @@
 //! Restarts of tasks by their node, while no controller answers. The program of a task then starts again by
-//! the restart policy of its service. For the controllers, the task runs all the time. The functions are
-//! pure.
+//! the restart policy of its service. The controllers never learn of the end, so to them the task has been
+//! running all the time. The functions are pure.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use wharf_cluster::orchestrator::calculate_restart_delay;
 /// Restarts of a task's program by its node.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRestarts {
+    /// Times of the restarts.
     times: Vec<Timestamp>,
     /// Delay before the last restart.
     last_delay: Option<Duration>,
 }
 
 impl LocalRestarts {
-    /// Returns when the program may start again; `None` if the policy allows no restart. The task has `ended`
-    /// in this state, after its program ran for `run_time`.
+    /// Returns when the program may start again, or `None` if the policy allows no restart. The task ended at
+    /// the time `ended` in the state `state`, after its program had run for `run_time`.
     #[must_use]
     pub fn find_next_start(
         &self,
@@ -27,18 +28,22 @@ impl LocalRestarts {
         ended: Timestamp,
         run_time: Duration,
     ) -> Option<Timestamp> {
-        let is_restarted = match policy.condition {
+        let meets_condition = match policy.condition {
             RestartCondition::None => false,
             RestartCondition::OnFailure => state == TaskState::Failed,
             RestartCondition::Any => matches!(state, TaskState::Failed | TaskState::Complete),
         };
-        let is_counted = |time: &&Timestamp| {
+        // Only restarts within the policy's window count towards `max_attempts`. A window of 0 is unlimited.
+        let is_in_window = |time: &&Timestamp| {
             policy.window.is_zero() || ended.duration_since(**time) < policy.window.to_duration()
         };
-        let restarts = self.times.iter().filter(is_counted).count();
-        let is_allowed = is_restarted && policy.max_attempts.is_none_or(|max| restarts < max as usize);
+        let restarts = self.times.iter().filter(is_in_window).count();
+        let has_attempts_left = policy.max_attempts.is_none_or(|max| restarts < max as usize);
+        if !meets_condition || !has_attempts_left {
+            return None;
+        }
         let delay = calculate_restart_delay(policy.delay.to_duration(), run_time, self.last_delay);
-        is_allowed.then(|| ended.plus(delay))
+        Some(ended.plus(delay))
     }
 
     /// Records a restart `now`, after an end at `ended`.

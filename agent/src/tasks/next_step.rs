@@ -111,45 +111,60 @@ pub enum Step {
 pub fn next_step(desired: Option<DesiredState>, observed: &Observed) -> Step {
     // The desired states have an order: `Ready` (prepared, but not started), `Running`, `Shutdown`, `Remove`.
     let should_run = desired.is_some_and(|desired| desired <= DesiredState::Running) && !observed.is_final();
-    if should_run && let Some(program) = observed.program {
-        return match (observed.container, program) {
-            (ObservedContainer::Running, _) => Step::Monitor,
-            // Without a container, the machine was restarted.
-            (ObservedContainer::Ended, _) | (ObservedContainer::None, ProgramGoal::Started) => {
-                Step::HandleExit
-            }
-            (ObservedContainer::None, ProgramGoal::Starting) => Step::Start,
-            (ObservedContainer::None, ProgramGoal::Stopped) => Step::Wait,
-        };
+    if !should_run {
+        return next_step_towards_end(desired.is_some(), observed);
     }
-    if should_run {
-        return match observed.container {
-            ObservedContainer::Running => Step::Monitor,
-            ObservedContainer::Ended => Step::Finish,
+    match observed.program {
+        Some(goal) => next_step_of_standalone(goal, observed.container),
+        None => next_step_towards_running(desired == Some(DesiredState::Running), observed),
+    }
+}
+
+/// Returns the next step for a prepared standalone container, whose program may start and exit many times.
+fn next_step_of_standalone(goal: ProgramGoal, container: ObservedContainer) -> Step {
+    match (container, goal) {
+        (ObservedContainer::Running, _) => Step::Monitor,
+        (ObservedContainer::Ended, _) => Step::HandleExit,
+        // The program was started, but its container is gone: the machine was restarted.
+        (ObservedContainer::None, ProgramGoal::Started) => Step::HandleExit,
+        (ObservedContainer::None, ProgramGoal::Starting) => Step::Start,
+        (ObservedContainer::None, ProgramGoal::Stopped) => Step::Wait,
+    }
+}
+
+/// Returns the next step for a task that has not ended and should run. If `may_start` is false, the task is
+/// only prepared.
+fn next_step_towards_running(may_start: bool, observed: &Observed) -> Step {
+    match observed.container {
+        ObservedContainer::Running => Step::Monitor,
+        ObservedContainer::Ended => Step::Finish,
+        // A task passes through its states in their order, in which `Ready` comes just before `Starting`.
+        ObservedContainer::None => match observed.state {
+            None => Step::Accept,
             // The container was started and no longer exists: the machine was restarted.
-            ObservedContainer::None if observed.state >= Some(TaskState::Starting) => Step::Finish,
-            ObservedContainer::None if observed.state.is_none() => Step::Accept,
-            ObservedContainer::None if !observed.is_prepared || observed.state < Some(TaskState::Ready) => {
-                Step::Prepare
-            }
-            ObservedContainer::None if desired == Some(DesiredState::Running) => Step::Start,
-            ObservedContainer::None => Step::Wait,
-        };
+            Some(state) if state >= TaskState::Starting => Step::Finish,
+            Some(state) if state < TaskState::Ready || !observed.is_prepared => Step::Prepare,
+            Some(_) if may_start => Step::Start,
+            Some(_) => Step::Wait,
+        },
     }
+}
+
+/// Returns the next step for a task that has ended, should stop, or is no longer assigned.
+fn next_step_towards_end(is_assigned: bool, observed: &Observed) -> Step {
+    let needs_clean_up =
+        observed.container != ObservedContainer::None || observed.is_prepared || observed.has_leftovers;
     if observed.container == ObservedContainer::Running {
-        return Step::Stop;
-    }
-    match desired {
+        Step::Stop
+    } else if is_assigned && !observed.is_final() {
         // A task that is no longer assigned needs no final state.
-        Some(_) if !observed.is_final() => Step::Finish,
-        _ if observed.container != ObservedContainer::None
-            || observed.is_prepared
-            || observed.has_leftovers =>
-        {
-            Step::CleanUp
-        }
-        Some(_) => Step::Wait,
-        None => Step::Remove,
+        Step::Finish
+    } else if needs_clean_up {
+        Step::CleanUp
+    } else if is_assigned {
+        Step::Wait
+    } else {
+        Step::Remove
     }
 }
 

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `VERSION` | a listing |
 //! | `DIGEST` | a chunk |
-//! | `VERSION.UID.GID.NUMBER` | an assembled file, which tasks share by hard links |
+//! | `VERSION.UID.GID.NUMBER` | the assembled file of entry `NUMBER`, which tasks share by hard links |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -35,13 +35,14 @@ use wharf_proto::v1::{
 
 /// Longest time for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// Largest id that the user namespaces of containers and of rootless agents usually have.
+/// Largest user or group id that a file keeps from the project. The user namespaces of containers and of
+/// rootless agents usually have no larger ids.
 const MAX_PROJECT_OWNER: u32 = 65_535;
 /// Time between attempts, unless the agent has a new connection earlier.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Space in bytes that the files of projects leave to secrets, unless that is more than a quarter of the file
-/// system.
+/// Space in bytes that project files must leave free for secrets. In a small file system, a quarter of its
+/// size is reserved instead.
 const SECRETS_RESERVE: u64 = 64 << 20;
 
 /// User of a container, which determines who owns its project files.
@@ -58,9 +59,14 @@ impl Owner {
     /// entry. If the container starts as root, the entry keeps its owner from the project, because the
     /// program may switch to that user.
     fn find_ids(self, entry: &ProjectEntry) -> (u32, u32) {
-        let is_valid =
-            |owner: &ProjectOwner| self.user.0 == 0 && owner.user.max(owner.group) <= MAX_PROJECT_OWNER;
-        let (user, group) = entry.owner.filter(is_valid).map_or(self.user, |owner| (owner.user, owner.group));
+        let (container_user, _) = self.user;
+        let starts_as_root = container_user == 0;
+        let (user, group) = match entry.owner {
+            Some(ProjectOwner { user, group }) if starts_as_root && user.max(group) <= MAX_PROJECT_OWNER => {
+                (user, group)
+            }
+            _ => self.user,
+        };
         (self.first_id.saturating_add(user), self.first_id.saturating_add(group))
     }
 }
@@ -75,7 +81,8 @@ pub struct ProjectFiles {
     downloading: tokio::sync::Mutex<()>,
     /// Held while shared files are created.
     writing: Mutex<()>,
-    /// Versions that were in use when the others were last removed.
+    /// Versions that were in use at the last complete clean-up. While they stay the same, `retain` has
+    /// nothing to do.
     retained: Mutex<Option<BTreeSet<String>>>,
 }
 
@@ -116,6 +123,7 @@ impl ProjectFiles {
         let listing = match if_exists(self.read_listing(version))? {
             Some(listing) => listing,
             None => {
+                // A request without chunks asks for the listing.
                 let listing = self.request(create_request(Vec::new())).await?.listing.unwrap_or_default();
                 listing.check()?;
                 self.store(version, &listing.encode_to_vec())?;
@@ -126,11 +134,16 @@ impl ProjectFiles {
             let chunks = self.request(create_request(digests.clone())).await?.chunks;
             let received: Vec<String> = chunks.iter().map(|chunk| digest_chunk(chunk)).collect();
             ensure!(received == digests, "the controller has sent other contents");
-            digests.iter().zip(&chunks).try_for_each(|(digest, chunk)| self.store(digest, chunk))?;
+            for (digest, chunk) in digests.iter().zip(&chunks) {
+                self.store(digest, chunk)?;
+            }
         }
         Ok(())
     }
 
+    /// Sends a request to the controller, and repeats it until it succeeds. A new connection restarts the
+    /// request at once. Fails only if the controller reports lost data or an invalid request, which a retry
+    /// would not change.
     async fn request(&self, request: ReadTaskFilesRequest) -> Result<ReadTaskFilesResponse> {
         let mut controller = self.controller.subscribe();
         loop {
@@ -165,8 +178,8 @@ impl ProjectFiles {
     /// controllers limit the size only for each container, not for the node.
     fn check_room(&self, bytes: u64) -> io::Result<()> {
         let space = rustix::fs::statvfs(&self.directory)?;
-        let [free, total] =
-            [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+        let free = space.f_bavail.saturating_mul(space.f_frsize);
+        let total = space.f_blocks.saturating_mul(space.f_frsize);
         // A tmpfs without a limit reports no size.
         if total == 0 || free.saturating_sub(bytes) >= SECRETS_RESERVE.min(total / 4) {
             return Ok(());
@@ -195,26 +208,30 @@ impl ProjectFiles {
     }
 
     /// Creates the files of a version at `path`, which is in the same file system and will be mounted
-    /// read-only. Each task has directories of its own, which get the mount points of its other mounts.
-    /// Blocks.
+    /// read-only. Blocks.
+    ///
+    /// Regular files are hard links that all tasks with the same owner share. Directories are not shared,
+    /// because the mount points of a task's other mounts are created in them.
     pub(crate) fn link_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
         let listing = self.read_listing(version)?;
         let _writing = self.writing.lock();
-        listing.write_to(path, &mut |number, entry, path| {
+        // `write_to` creates directories and symbolic links itself, and calls the closure for each regular
+        // file.
+        listing.write_to(path, &mut |number, entry, file_path| {
             let (user, group) = owner.find_ids(entry);
             let shared = self.directory.join(format!("{version}.{user}.{group}.{number}"));
             if shared.exists() {
-                return fs::hard_link(&shared, path);
+                return fs::hard_link(&shared, file_path);
             }
             self.check_room(entry.size)?;
-            self.write_file(entry, path, owner, Durability::None)?;
-            fs::hard_link(path, &shared)
+            self.write_file(entry, file_path, owner, Durability::None)?;
+            fs::hard_link(file_path, &shared)
         })?;
         set_owner(&listing, path, owner)
     }
 
-    /// Creates `path` with the files of a version, unless anything is there. It appears only when it is
-    /// complete. Blocks.
+    /// Copies the files of a version to `path`, unless something is there already. The copy is assembled
+    /// beside `path`, and appears there only when it is complete. Blocks.
     pub(crate) fn copy_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
         if if_exists(fs::symlink_metadata(path))?.is_some() {
             return Ok(());
@@ -230,7 +247,9 @@ impl ProjectFiles {
         listing
             .write_to(&copy, &mut |_, entry, path| self.write_file(entry, path, owner, Durability::Full))?;
         set_owner(&listing, &copy, owner)?;
-        // Neither call replaces data that another task has just created.
+        // Another task may have created `path` meanwhile, and its data must not be replaced. `rename` would
+        // replace a file, so a single file is linked instead. For a directory, `rename` fails if the target
+        // has content.
         let placed = if copy.is_dir() { fs::rename(&copy, path) } else { fs::hard_link(&copy, path) };
         match placed {
             Err(error)
@@ -258,7 +277,8 @@ impl ProjectFiles {
         }
         let (user, group) = owner.find_ids(entry);
         lchown(path, Some(user), Some(group))?;
-        // With the same time on all nodes, servers give a file the same ETag.
+        // Set the time from the project, if it has one. With the same time on all nodes, web servers give a
+        // file the same ETag.
         if entry.modified > 0
             && let Some(time) = UNIX_EPOCH.checked_add(Duration::from_secs(entry.modified))
         {
@@ -278,14 +298,15 @@ impl ProjectFiles {
         *retained = None;
         let mut needed = used.clone();
         for version in &used {
-            // A version that is still to be downloaded may need any chunk of the previous one. The next
-            // assignment removes them.
+            // A version that is still to be downloaded may need any chunk of the previous one, so remove
+            // nothing yet. `retained` is `None` now, so the call for the next assignment tries again.
             let Ok(listing) = self.read_listing(version) else { return };
             needed.extend(listing.chunks().map(|(digest, _)| digest.to_owned()));
         }
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            // Files that are being written begin with a dot.
+            // Every name begins with a version or a digest, up to the first dot. Files that are being written
+            // begin with a dot, so that part is empty, and they stay.
             let version_or_digest = name.to_str().and_then(|name| name.split('.').next()).unwrap_or_default();
             if !version_or_digest.is_empty()
                 && !needed.contains(version_or_digest)
@@ -301,11 +322,11 @@ impl ProjectFiles {
 /// Sets the owner of the directories and links of a listing that was written to `root`.
 fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<()> {
     // Inner entries come first, so that the new owner cannot replace a directory on the way to them.
-    let mut entries = listing.entries.iter().rev().filter(|entry| entry.kind() != Kind::File);
-    entries.try_for_each(|entry| {
+    for entry in listing.entries.iter().rev().filter(|entry| entry.kind() != Kind::File) {
         let (user, group) = owner.find_ids(entry);
-        lchown(entry.locate(root), Some(user), Some(group))
-    })
+        lchown(entry.locate(root), Some(user), Some(group))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

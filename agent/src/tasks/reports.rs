@@ -96,7 +96,7 @@ impl Reports {
         is_allowed
     }
 
-    /// Sends the status of a task that was kept back.
+    /// Lets a status that was held back be sent.
     pub fn release(&self, task: TaskId) {
         self.state.lock().held_back.remove(&task);
         self.has_unsent.notify_one();
@@ -124,12 +124,13 @@ impl Reports {
         self.has_unsent.notify_one();
     }
 
-    /// Records that the controllers have stored all statuses that were taken. The session takes no others
-    /// before that.
+    /// Records that the controllers have stored all statuses that were taken. The session takes no further
+    /// statuses until it has called this, so one acknowledgement covers all of them.
     pub fn mark_stored(&self) {
         let mut state = self.state.lock();
-        // A status that was set meanwhile has yet to be sent.
         let stored = std::mem::take(&mut state.unacknowledged);
+        // A task whose status has changed since it was taken is unsent again, so its current status is not
+        // acknowledged.
         let acknowledged: Vec<TaskId> = stored.difference(&state.unsent).copied().collect();
         state.acknowledged.extend(acknowledged);
         drop(state);
@@ -152,7 +153,7 @@ impl Reports {
     /// controller.
     pub async fn wait_until_stored(&self, task: TaskId) {
         loop {
-            // Waits from here on, so that no notification is lost between the check and `await`.
+            // Subscribe before the check, so that no notification is lost between the check and `await`.
             let mut stored = pin!(self.stored.notified());
             stored.as_mut().enable();
             {
@@ -183,7 +184,9 @@ impl Reports {
         let due: Vec<TaskId> = state.unsent.difference(&state.held_back).take(limit).copied().collect();
         let mut reports = Vec::with_capacity(due.len());
         for task in due {
-            reports.extend(state.statuses.get(&task).map(|status| status.report(task)));
+            if let Some(status) = state.statuses.get(&task) {
+                reports.push(status.report(task));
+            }
             state.unsent.remove(&task);
             state.unacknowledged.insert(task);
             state.sent.insert(task);

@@ -1,8 +1,11 @@
 //! Secrets and configs on this node. They are kept in memory only, and only while an assigned task uses them.
 //!
-//! They are files in a tmpfs of the run directory, so that an agent that restarts without any controller
-//! still has them, and a machine that is switched off does not. Configs may be programs (`mode: 0755`), even
-//! if `/run` is mounted with `noexec`.
+//! They are files in a tmpfs of the run directory. So an agent that restarts without any controller still has
+//! them, but they are gone when the machine is switched off. The tmpfs allows execution even if `/run` is
+//! mounted with `noexec`, because configs may be programs (`mode: 0755`).
+//!
+//! The same tmpfs holds the files of *projects*: files from the directory of a Compose file, which tasks
+//! mount.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
@@ -35,8 +38,8 @@ const PROJECTS_DIR: &str = "projects";
 #[derive(Debug)]
 pub struct Secrets {
     directory: PathBuf,
-    /// Files that could not be written, by their paths, with the reasons. Tasks that wait for files are
-    /// notified of each arrival.
+    /// Files that could not be written, by their paths, with the reasons. Receivers are notified of every
+    /// file that arrives, even if this map stays the same, which wakes `wait_for_files`.
     failures: watch::Sender<BTreeMap<PathBuf, FsError>>,
     project_files: ProjectFiles,
 }
@@ -48,17 +51,16 @@ impl Secrets {
     /// # Errors
     /// If the directory cannot be created or mounted.
     pub fn open_in_memory(directory: &Path) -> Result<Self, FsError> {
-        let failed = |action: &'static str| move |error: io::Error| FsError::new(action, directory, error);
-        create_dir(directory).map_err(failed("create"))?;
-        let kind = statfs(directory)
-            .map_err(|error| failed("read the file system type of")(error.into()))?
-            .filesystem_type();
-        if kind != TMPFS_MAGIC {
+        let failed = |action: &'static str, error: io::Error| FsError::new(action, directory, error);
+        create_dir(directory).map_err(|error| failed("create", error))?;
+        let file_system =
+            statfs(directory).map_err(|error| failed("read the file system type of", error.into()))?;
+        if file_system.filesystem_type() != TMPFS_MAGIC {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("wharf-secrets"), directory, Some("tmpfs"), flags, Some("mode=0700"))
-                .map_err(|error| failed("mount a tmpfs at")(error.into()))?;
+                .map_err(|error| failed("mount a tmpfs at", error.into()))?;
         }
-        allow_programs(directory).map_err(failed("mount without noexec"))?;
+        allow_programs(directory).map_err(|error| failed("mount without noexec", error))?;
         Self::open(directory)
     }
 
@@ -166,6 +168,7 @@ impl Secrets {
             };
             Ok(Mount { kind, target: file.target.clone().into(), read_only: true })
         };
+        // The secret with the values of encrypted variables goes into the environment, and is not mounted.
         files.iter().enumerate().filter(|(_, file)| !file.is_environment()).map(write).collect()
     }
 
@@ -190,11 +193,13 @@ impl Secrets {
             self.task_dir(task),
             self.project_dir(task),
         ];
-        paths.iter().filter(|path| path.exists()).try_for_each(|path| {
+        for path in paths.iter().filter(|path| path.exists()) {
+            // That user's group becomes the directory's group, and may enter it but not list it.
             chown(path, None, Some(first_host_id))
                 .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o710)))
-                .map_err(|error| FsError::new("change the permissions of", path, error))
-        })
+                .map_err(|error| FsError::new("change the permissions of", path, error))?;
+        }
+        Ok(())
     }
 
     /// Removes the files of a task.
@@ -211,7 +216,7 @@ impl Secrets {
             used.map(|file| self.content_path(file.kind, &file.source, &file.version)).collect();
         self.failures.send_if_modified(|failures| {
             failures.retain(|path, _| used.contains(path));
-            // Nobody waits for a file that no task uses.
+            // `false` notifies nobody, because nobody waits for a file that no task uses.
             false
         });
         let Ok(entries) = fs::read_dir(self.directory.join(CONTENTS_DIR)) else { return };

@@ -17,7 +17,7 @@ use crate::tasks::lifecycle::ContainerRecord;
 
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
-/// Shortest time for other nodes to stop opening connections to a task.
+/// Shortest timeout for the *release* of a task: the confirmation that no node sends it new connections.
 const MIN_RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Returns how long a stopping task waits until no node sends it new connections. In a large network, the
@@ -59,9 +59,10 @@ pub struct TaskAssignment {
     pub volume_limits: BTreeMap<String, u64>,
     /// Volumes that belong to plugins, by name.
     pub plugin_volumes: BTreeMap<String, PluginVolume>,
-    /// Volumes of the task's directories that the cluster has placed on this node.
+    /// Names of the volumes that hold writable files of the stack's Compose project, if the cluster has
+    /// already placed them on this node.
     pub placed_directories: Vec<String>,
-    /// Volumes that have a standby or are to get one.
+    /// Volumes that are replicated to a standby node, or are going to be.
     pub standby_volumes: Vec<String>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
@@ -73,19 +74,20 @@ pub struct TaskAssignment {
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next
     /// attachment.
     pub blocks_metadata: bool,
-    /// Requests may wait for the task, so its health is checked often until a check passes.
+    /// Set if requests may be waiting for the task to start. Its health is then checked often until a check
+    /// passes.
     pub is_awaited: bool,
-    /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing
-    /// so.
+    /// Set while other nodes may still send new connections to the task. A task that should stop waits until
+    /// they no longer do, which is called its release.
     pub awaits_release: bool,
     /// Longest wait for that release.
     pub release_timeout: std::time::Duration,
-    /// Time for which it may finish the requests of proxies after its release.
+    /// Time for which the task may finish the requests of proxies after its release.
     pub drain: std::time::Duration,
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
     /// not.
     pub restart: Option<RestartPolicy>,
-    /// Present while the task is being moved from or to this node.
+    /// Present during a live migration of the task from or to this node.
     pub moving: Option<AssignedMove>,
     /// Facts for measurements and logs that outlive the task. Older controllers do not send them.
     pub origin: Option<v1::TaskOrigin>,
@@ -154,6 +156,8 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
         });
         let allowed_sources = convert::parse_allowed_sources(&message.allowed_sources)?;
         let mut container = message.container.unwrap_or_default();
+        // Ports that only some addresses may reach are sent separately, so that an older agent, which cannot
+        // enforce that, does not publish them.
         container.ports.extend(message.limited_ports);
         let mut container: Result<ContainerSpec, Invalid> = container.try_into();
         if let Ok(spec) = &mut container {
@@ -165,6 +169,8 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
         let mut volume_options = BTreeMap::new();
         let mut plugin_volumes = BTreeMap::new();
         let mut volume_limits = BTreeMap::new();
+        // A volume has a size limit, or is a local volume with mount options (no driver), or belongs to a
+        // plugin.
         for (name, v1::VolumeSpec { driver, options, .. }) in message.volumes {
             if let Some(bytes) = wharf_cluster::model::find_size_limit(&driver, &options) {
                 volume_limits.insert(name, bytes);
@@ -245,7 +251,7 @@ pub struct Status {
     /// State of the container, if it is standalone and has been created.
     #[serde(default)]
     pub container: Option<ContainerRecord>,
-    /// Set if the task failed because this node was in trouble: its disk was full, or its machine shut down.
+    /// Set if the task failed because of its node: the disk was full, or the machine shut down.
     #[serde(default)]
     pub node_trouble: bool,
     /// Set if the agent stopped the task because it failed its health check.

@@ -38,7 +38,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct CsiVolumes {
     volumes_dir: PathBuf,
     grants: Grants,
-    /// Notified when tasks were admitted.
+    /// Notified when a grant was written.
     pub(crate) granted: Notify,
     /// One lock per volume, because a call of a previous leader may still run when the next leader repeats or
     /// undoes it.
@@ -61,7 +61,7 @@ impl CsiVolumes {
         mounts::share_directory(&self.volumes_dir, driver)
     }
 
-    /// Returns the directory of a volume if the leader has admitted the task.
+    /// Returns the directory of a volume if the task is in the volume's grant.
     pub(crate) fn find_grant(&self, volume: &str, task: TaskId) -> Option<PathBuf> {
         self.grants.read(volume).filter(|grant| grant.tasks.contains(&task)).map(|grant| grant.directory)
     }
@@ -77,8 +77,8 @@ impl CsiVolumes {
         self.locks.lock(volume.to_owned()).await
     }
 
-    /// Makes a call while the caller has the volume's lock. `plugin` is `None` if the node has none.
-    /// `is_active` tells whether a task may have processes or mounts.
+    /// Executes a call of the leader. The caller must hold the volume's lock. `plugin` is `None` if the
+    /// driver does not run on this node. `is_active` tells whether a task may still have processes or mounts.
     pub(crate) async fn call(
         &self,
         call: &CsiCall,
@@ -88,6 +88,7 @@ impl CsiVolumes {
         let result = match (&call.action, &plugin) {
             (Some(Action::Unmount(_)), plugin) => self.unmount(call, plugin.as_ref(), is_active).await,
             (Some(Action::Mount(mount)), Some(plugin)) => self.mount(call, mount, plugin, is_active).await,
+            // All other calls, such as creating or attaching a volume, belong to CSI's controller service.
             (_, Some(plugin)) => plugin.call_controller(call).await,
             (_, None) => Err(Status::unavailable("the driver is not running")),
         };
@@ -113,7 +114,8 @@ impl CsiVolumes {
             plugin.stage(call, mount, staging).await?;
         }
         plugin.publish(call, mount, staging, &dirs.target).await?;
-        // Otherwise, tasks would write to the node's own disk.
+        // Without a real mount, tasks would write to the node's own disk, so don't rely on the driver's
+        // answer.
         if !mounts::is_mount_point(&dirs.target) {
             return Err(Status::unavailable("the driver reports success, but the node sees no mount"));
         }
@@ -149,7 +151,8 @@ impl CsiVolumes {
         }
         match plugin {
             Some(plugin) => {
-                // A plugin that no longer knows a volume will never unmount it.
+                // A plugin that no longer knows a volume will never unmount it. So `NotFound` is no error,
+                // and `unmount_rest` removes the mounts that the plugin has left.
                 let accept_missing =
                     |status: Status| if status.code() == Code::NotFound { Ok(()) } else { Err(status) };
                 plugin.unpublish(call, &dirs.target).await.or_else(accept_missing)?;
@@ -167,7 +170,8 @@ impl CsiVolumes {
         Ok(CsiReply::default())
     }
 
-    /// Returns the grant of a call's volume, unless it belongs to another volume with this name.
+    /// Returns the grant of a call's volume. Grants are stored by the volume's name, so a grant for another
+    /// `directory` belongs to another volume with the same name, and is ignored.
     fn read_own_grant(&self, call: &CsiCall, directory: &Path) -> Option<Grant> {
         self.grants.read(&call.volume).filter(|grant| grant.directory == directory)
     }
@@ -176,11 +180,12 @@ impl CsiVolumes {
 /// Masks the secrets of a call in the error of a plugin. Some plugins include a whole command line in errors.
 fn hide_secrets(message: &str, call: &CsiCall) -> String {
     let flags = call.spec.iter().flat_map(|spec| &spec.mount_flags).flat_map(|flags| flags.split(','));
-    let passwords = flags.filter(|flag| mask_mount_options(flag) != *flag);
-    let passwords = passwords.filter_map(|flag| Some(flag.split_once('=')?.1));
+    // A mount option has a password if `mask_mount_options` changes it.
+    let secret_flags = flags.filter(|flag| mask_mount_options(flag) != *flag);
+    let passwords = secret_flags.filter_map(|flag| flag.split_once('=')).map(|(_, value)| value);
     let mut secrets: Vec<&str> = call.secrets.values().map(|value| value.trim()).chain(passwords).collect();
     secrets.retain(|secret| !secret.is_empty());
-    // One secret may contain another.
+    // One secret may contain another, so the longest is replaced first.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets.into_iter().fold(message.to_owned(), |message, secret| message.replace(secret, "********"))
 }

@@ -1,5 +1,6 @@
-//! A node's copy of a writable bind mount from a Compose project, such as `./data:/var/lib/app`. All
-//! functions block.
+//! A node's copy of a writable bind mount from a Compose project, such as `./data:/var/lib/app`. The
+//! *project* is the directory of the Compose file, whose files are stored in the cluster. All functions
+//! block.
 //!
 //! Such a mount is a volume. The cluster *delivers* the project's files into it (`merge`), and containers can
 //! change them. Until the first write, every node can have its own copy, which is marked by a file
@@ -8,8 +9,8 @@
 //! The volume's `_data` contains everything that moves and backups have to keep:
 //!
 //! * `content`: the file or directory that containers see
-//! * `delivered.json`: the *record* of the files that the project or an upload has delivered. Whatever
-//!   differs from the record was written by a container
+//! * `delivered.json`: the *record* of the files that the project has delivered, or that a user has uploaded
+//!   into the volume. Whatever differs from the record was written by a container
 //! * `conflicts/content`: the project's versions of the files that a container has changed or deleted
 //! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project
 //!   has removed
@@ -56,7 +57,7 @@ type Record = BTreeMap<String, DeliveredEntry>;
 struct DeliveredEntry {
     content: Content,
     mode: u32,
-    /// Time of a file in seconds since 1970.
+    /// Modification time of a file in seconds since 1970.
     modified: u64,
     /// Id that successive versions of the same project share
     /// ([`wharf_cluster::model::DirectoryMount::lineage`]). Empty for uploaded files.
@@ -71,7 +72,8 @@ enum Content {
     },
     Directory,
     Link(String),
-    /// File of an upload, which is only known by its size and its exact time.
+    /// Uploaded file. Its content has no digests, so it is recognised by its size and its exact modification
+    /// time.
     Uploaded {
         size: u64,
         seconds: i64,
@@ -86,17 +88,20 @@ pub struct DirectoryCopy {
     volume: PathBuf,
 }
 
-/// Open `_data` of a volume.
+/// The opened directory `_data` of a volume.
 struct DataRoot(File);
 
-/// Path in `_data` of which only the last part can be a link.
+/// Path of an entry in `_data` whose parent directory is held open, so that a container cannot redirect the
+/// path with a symbolic link. Only the entry itself can be a link.
 struct Location {
+    /// `/proc/self/fd/PARENT/NAME`.
     path: PathBuf,
-    /// `path` leads through this descriptor.
+    /// Descriptor of the parent directory, which keeps `path` valid.
     parent: OwnedFd,
 }
 
 impl DataRoot {
+    /// Resolves a path relative to `_data`. Fails if a parent is a symbolic link or lies outside of `_data`.
     fn locate(&self, path: &str) -> io::Result<Location> {
         let (parent, name) = path.rsplit_once('/').unwrap_or((".", path));
         if matches!(name, "" | "." | "..") {
@@ -113,7 +118,8 @@ impl DataRoot {
         FileHandle::open_local(&self.locate(path)?.path, follow)
     }
 
-    /// Without a valid record, all files count as written, so none is replaced.
+    /// Reads the record. A missing or invalid record is returned as an empty one. All files then count as
+    /// written by a container, so none is replaced.
     fn read_record(&self) -> io::Result<Record> {
         let Some(file) = if_exists(self.open(RECORD_NAME))?.filter(|file| file.metadata().is_file()) else {
             return Ok(Record::new());
@@ -123,9 +129,12 @@ impl DataRoot {
         Ok(serde_json::from_slice(&text).unwrap_or_default())
     }
 
-    /// Creates the directories that lead to a path.
+    /// Creates the directories that lead to a path: `a` and `a/b` for `a/b/c`.
     fn create_parents(&self, path: &str) -> io::Result<()> {
-        path.match_indices('/').try_for_each(|(end, _)| self.create_directory(&path[..end]))
+        for (slash, _) in path.match_indices('/') {
+            self.create_directory(&path[..slash])?;
+        }
+        Ok(())
     }
 
     /// Creates a directory, unless anything has its name.
@@ -140,6 +149,25 @@ impl DataRoot {
 /// Returns whether a file is a mount point from `create_mount_point`, which marks it with size 0 and time 0.
 fn is_mount_point(file: &Metadata) -> bool {
     file.is_file() && file.len() == 0 && file.mtime() == 0
+}
+
+/// Returns whether the metadata of a file on the disk matches its entry in the record.
+fn looks_unwritten(file: &FileHandle, delivered: Option<DeliveredEntry>) -> io::Result<bool> {
+    let found = file.metadata();
+    Ok(match delivered {
+        // A merge sets the time in whole seconds, so nanoseconds reveal a write even within that second.
+        Some(DeliveredEntry { content: Content::File { size, .. }, modified, .. }) => {
+            found.is_file()
+                && found.len() == size
+                && u64::try_from(found.mtime()) == Ok(modified)
+                && found.mtime_nsec() == 0
+        }
+        Some(DeliveredEntry { content: Content::Link(target), .. }) => {
+            found.is_symlink() && file.read_link()? == Path::new(&target)
+        }
+        // The project has not delivered this entry. Only directories and mount points are no writes.
+        _ => found.is_dir() || is_mount_point(found),
+    })
 }
 
 impl DirectoryCopy {
@@ -157,8 +185,8 @@ impl DirectoryCopy {
         File::open(self.volume.join("_data")).map(DataRoot)
     }
 
-    /// Creates the volume if it is missing. An empty one counts as unwritten, unless the cluster has placed
-    /// it on this node.
+    /// Creates the volume if it is missing. `is_placed` says that the cluster has placed the volume on this
+    /// node, which removes the `unwritten` mark. Otherwise, a new or empty volume gets that mark.
     ///
     /// # Errors
     /// If the disk cannot be written.
@@ -167,8 +195,12 @@ impl DirectoryCopy {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.volume)?;
         if is_placed {
             self.mark_written()?;
-        } else if if_exists(fs::read_dir(&data))?.is_none_or(|mut entries| entries.next().is_none()) {
-            File::create(self.volume.join(UNWRITTEN_MARK))?;
+        } else {
+            let is_missing_or_empty =
+                if_exists(fs::read_dir(&data))?.is_none_or(|mut entries| entries.next().is_none());
+            if is_missing_or_empty {
+                File::create(self.volume.join(UNWRITTEN_MARK))?;
+            }
         }
         DirBuilder::new().recursive(true).mode(0o755).create(data)
     }
@@ -178,6 +210,7 @@ impl DirectoryCopy {
         self.volume.join(UNWRITTEN_MARK).exists()
     }
 
+    /// Removes the `unwritten` mark durably.
     fn mark_written(&self) -> io::Result<()> {
         match if_exists(fs::remove_file(self.volume.join(UNWRITTEN_MARK)))? {
             Some(()) => File::open(&self.volume)?.sync_all(),
@@ -207,26 +240,16 @@ impl DirectoryCopy {
     /// mount points, and many images call `chown` at their start.
     fn is_as_delivered(&self) -> io::Result<bool> {
         let Some(root) = if_exists(self.open_root())? else { return Ok(true) };
-        let mut record = root.read_record()?;
-        record.retain(|_, delivered| delivered.content != Content::Directory);
-        let Some(content) = if_exists(root.open(CONTENT_NAME))? else { return Ok(record.is_empty()) };
+        // Each file that is found is taken out of this map. Entries that remain were deleted by a container.
+        let mut unseen = root.read_record()?;
+        unseen.retain(|_, delivered| delivered.content != Content::Directory);
+        let Some(content) = if_exists(root.open(CONTENT_NAME))? else { return Ok(unseen.is_empty()) };
         let visited = visit_tree(content, &mut |file, path| {
-            let found = file.metadata();
-            let is_same = match record.remove(&Self::locate_content(&String::from_utf8_lossy(path))) {
-                Some(DeliveredEntry { content: Content::File { size, .. }, modified, .. }) => {
-                    found.is_file()
-                        && found.len() == size
-                        && u64::try_from(found.mtime()) == Ok(modified)
-                        && found.mtime_nsec() == 0
-                }
-                Some(DeliveredEntry { content: Content::Link(target), .. }) => {
-                    found.is_symlink() && file.read_link()? == Path::new(&target)
-                }
-                _ => found.is_dir() || is_mount_point(found),
-            };
-            if is_same { Ok(()) } else { Err(io::Error::other("it was written")) }
+            let delivered = unseen.remove(&Self::locate_content(&String::from_utf8_lossy(path)));
+            // The error only ends the walk at the first difference.
+            if looks_unwritten(file, delivered)? { Ok(()) } else { Err(io::Error::other("it was written")) }
         });
-        Ok(visited.is_ok() && record.is_empty())
+        Ok(visited.is_ok() && unseen.is_empty())
     }
 
     /// Returns up to `MAX_CONFLICTS` files that both a container and the project have changed, by their paths
@@ -236,13 +259,14 @@ impl DirectoryCopy {
         for directory in [CONFLICTS_NAME, REMOVAL_CONFLICTS] {
             let conflicts = self.open_root().and_then(|root| root.open(&join_paths(directory, CONTENT_NAME)));
             let Ok(conflicts) = conflicts else { continue };
-            // An error ends the list. A user may be deleting the files.
+            // An error only ends the walk. The list is full, or a user is just deleting these files.
             let _ = visit_tree(conflicts, &mut |file, path| {
                 if paths.len() == MAX_CONFLICTS {
                     return Err(io::Error::other("the list is full"));
                 }
                 let path = String::from_utf8_lossy(path).into_owned();
-                // Deleting the file resolves its conflict with a removal.
+                // The project has removed this file. If it is gone from `content` too, nothing conflicts any
+                // more.
                 let is_resolved =
                     directory == REMOVAL_CONFLICTS && !self.contains(&Self::locate_content(&path));
                 if !file.metadata().is_dir() && !is_resolved {
@@ -269,10 +293,11 @@ impl DirectoryCopy {
     }
 
     /// Creates the mount point for another mount at a path in `_data`. The runtime could not create it in a
-    /// read-only mount, and a file that the runtime creates would look like a write of the container.
+    /// read-only mount, and a file that the runtime creates would look like a write of the container. So a
+    /// file gets the modification time 0, by which `is_mount_point` recognises it.
     ///
     /// # Errors
-    /// If a link or a file is on the way.
+    /// If one of the path's parents is a link or a file.
     pub fn create_mount_point(&self, path: &str, is_directory: bool) -> io::Result<()> {
         let root = self.open_root()?;
         root.create_parents(path)?;

@@ -34,6 +34,9 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Timeout of a read-only call.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// File system type that leaves the choice to the driver.
+const ANY_FS_TYPE: &str = "";
+
 /// Connection to a plugin.
 pub(crate) struct Plugin {
     channel: Channel,
@@ -43,21 +46,19 @@ pub(crate) struct Plugin {
 
 impl Plugin {
     pub(crate) async fn connect(socket: &Path) -> Result<Self> {
-        // At any time, the container can replace the socket by a link to any socket of the node.
-        let socket =
-            // The plugin's container could replace the socket by a link to any socket of the node. So the
-            // file is opened once without following links, and all connections use this descriptor.
-            File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(socket).ok();
-        let socket = socket.filter(|file| file.metadata().is_ok_and(|found| found.file_type().is_socket()));
-        let socket = socket.context("it has not created its socket")?;
+        // At any time, the plugin's container could replace the socket by a link to any socket of the node.
+        // So the file is opened once without following links, and all connections use this descriptor.
+        let opened = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(socket);
+        let is_socket = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_socket());
+        let socket = opened.ok().filter(is_socket).context("it has not created its socket")?;
         let endpoint = Endpoint::from_shared(format!("unix:///proc/self/fd/{}", socket.as_raw_fd()));
         let endpoint = endpoint?.connect_timeout(QUERY_TIMEOUT);
         let channel = endpoint.connect().await.map_err(|_| anyhow!("it does not listen on its socket"))?;
         Ok(Plugin { channel, _socket: socket })
     }
 
-    /// Returns the capabilities of a ready plugin, and its view of the node. The task and the process id are
-    /// left empty.
+    /// Returns the capabilities of a ready plugin, and what it reports about the node. The fields for the
+    /// plugin's task and process id are left empty for the caller.
     pub(crate) async fn describe(&self, role: CsiRole) -> Result<CsiPlugin> {
         self.read_description(role).await.map_err(|status| anyhow!(describe_error(&status)))
     }
@@ -65,11 +66,9 @@ impl Plugin {
     /// Fails if the plugin is not ready.
     pub(crate) async fn probe(&self) -> Result<()> {
         let answer = query(IdentityClient::new(self.channel.clone()).probe(Empty {})).await;
-        if answer.map_err(|status| anyhow!(describe_error(&status)))?.ready.is_none_or(|ready| ready.value) {
-            Ok(())
-        } else {
-            bail!("it is still starting")
-        }
+        let answer = answer.map_err(|status| anyhow!(describe_error(&status)))?;
+        // By the specification, an answer without the field `ready` means ready.
+        if answer.ready.is_none_or(|ready| ready.value) { Ok(()) } else { bail!("it is still starting") }
     }
 
     async fn read_description(&self, role: CsiRole) -> Result<CsiPlugin, Status> {
@@ -86,7 +85,7 @@ impl Plugin {
         }
         if role.includes(CsiRole::Node) {
             let info = query(self.node().node_get_info(Empty {})).await?;
-            // A request to detach with an empty id would concern all nodes.
+            // Reject an empty id, because a request to detach with it would detach the volume from all nodes.
             if info.node_id.is_empty() {
                 return Err(Status::internal("it has no id for the node"));
             }
@@ -99,7 +98,8 @@ impl Plugin {
         Ok(plugin)
     }
 
-    /// Makes a call that is neither a mount nor an unmount.
+    /// Makes a call to the plugin's controller service: creates or deletes a volume or snapshot, or attaches
+    /// or detaches a volume.
     pub(super) async fn call_controller(&self, call: &CsiCall) -> Result<CsiReply, Status> {
         let mut client = self.controller();
         let id = call.id.clone();
@@ -137,7 +137,8 @@ impl Plugin {
                         |request| async move { client.controller_publish_volume(request).await },
                     )
                 };
-                reply.context = try_capabilities(&read_spec(call)?, "", attach).await?.0.publish_context;
+                let (answer, _fs_type) = try_capabilities(&read_spec(call)?, ANY_FS_TYPE, attach).await?;
+                reply.context = answer.publish_context;
             }
             Some(Action::Detach(node_id)) => {
                 let request = csi::DetachRequest { volume_id: id, node_id, secrets };
@@ -152,6 +153,7 @@ impl Plugin {
 
     async fn create_volume(&self, call: &CsiCall, create: &CsiCreateVolume) -> Result<CsiReply, Status> {
         let spec = read_spec(call)?;
+        // Creating a volume from a snapshot may copy all data.
         let timeout = if create.snapshot.is_empty() { CALL_TIMEOUT } else { COPY_TIMEOUT };
         let send = |capability| {
             let request = create_volume_request(call, create, &spec, capability);
@@ -175,7 +177,8 @@ impl Plugin {
     }
 
     pub(super) async fn needs_staging(&self) -> Result<bool, Status> {
-        // The code of a failed query says nothing about the volume, so it is replaced by `Unavailable`.
+        // Callers read an error's code as a statement about the volume. The code of this query is none, so it
+        // is replaced by `Unavailable`.
         let capabilities = query(self.node().node_get_capabilities(Empty {})).await;
         let capabilities = capabilities.map_err(|status| Status::unavailable(status.message()))?;
         Ok(has_capability(&capabilities, NodeCapability::Stage))
@@ -195,7 +198,7 @@ impl Plugin {
             let mut client = self.node();
             send_change(request, |request| async move { client.node_stage_volume(request).await })
         };
-        try_capabilities(&read_spec(call)?, "", stage).await.map(drop)
+        try_capabilities(&read_spec(call)?, ANY_FS_TYPE, stage).await.map(drop)
     }
 
     pub(super) async fn publish(
@@ -221,7 +224,7 @@ impl Plugin {
             let mut client = self.node();
             send_change(request, |request| async move { client.node_publish_volume(request).await })
         };
-        try_capabilities(&spec, "", publish).await.map(drop)
+        try_capabilities(&spec, ANY_FS_TYPE, publish).await.map(drop)
     }
 
     pub(super) async fn unpublish(&self, call: &CsiCall, target: &Path) -> Result<(), Status> {
@@ -299,9 +302,11 @@ fn no_id_error() -> Status {
 }
 
 /// Sends a request with each suitable combination of file system and access mode, the best first, until the
-/// driver answers with anything but `InvalidArgument`. Returns the answer, and `default_fs_type` if the
-/// driver has accepted it, or else an empty string. An empty `default_fs_type` leaves the choice to the
-/// driver.
+/// driver answers with anything but `InvalidArgument`.
+///
+/// The file system is the one in `spec`, if the user has chosen one. Otherwise `default_fs_type` is tried
+/// first, and then `ANY_FS_TYPE`. Returns the driver's answer, and the one of these two with which the
+/// attempt was made.
 async fn try_capabilities<'a, T, F>(
     spec: &CsiSpec,
     default_fs_type: &'a str,
@@ -310,30 +315,40 @@ async fn try_capabilities<'a, T, F>(
 where
     F: Future<Output = Result<T, Status>>,
 {
-    // With `onewriter`, the writer may be on any node. The leader admits only one.
-    let modes: &[AccessMode] = match (spec.is_for_one_node(), spec.sharing == CsiSharing::ReadOnly) {
-        (true, false) => &[AccessMode::SingleNodeWriter],
-        // The drivers of Hetzner and EBS have no mode for readers. The volume is published read-only in any
-        // case.
-        (true, true) => &[AccessMode::SingleNodeReader, AccessMode::SingleNodeWriter],
-        (false, false) => &[AccessMode::MultiNodeWriter],
-        (false, true) => &[AccessMode::MultiNodeReader],
-    };
-    let defaults: &[&str] = if default_fs_type.is_empty() { &[""] } else { &[default_fs_type, ""] };
-    let mut rejection = Status::invalid_argument("");
-    for &default in defaults {
-        for &mode in modes {
-            let fs_type = if spec.fs_type.is_empty() { default } else { &spec.fs_type }.to_owned();
-            let file_system = Some(csi::FileSystem { fs_type, mount_flags: spec.mount_flags.clone() });
-            match send(csi::VolumeCapability { file_system, access: Some(csi::Access { mode: mode.into() }) })
-                .await
-            {
-                Err(status) if status.code() == Code::InvalidArgument => rejection = status,
-                result => return result.map(|answer| (answer, default)),
+    let fallback_types: &[&str] =
+        if default_fs_type.is_empty() { &[ANY_FS_TYPE] } else { &[default_fs_type, ANY_FS_TYPE] };
+    // This first value is never returned, because there is at least one attempt.
+    let mut last_rejection = Status::invalid_argument("");
+    for &fallback_type in fallback_types {
+        for &mode in list_access_modes(spec) {
+            let fs_type =
+                if spec.fs_type.is_empty() { fallback_type.to_owned() } else { spec.fs_type.clone() };
+            let capability = csi::VolumeCapability {
+                file_system: Some(csi::FileSystem { fs_type, mount_flags: spec.mount_flags.clone() }),
+                access: Some(csi::Access { mode: mode.into() }),
+            };
+            match send(capability).await {
+                Err(status) if status.code() == Code::InvalidArgument => last_rejection = status,
+                result => return result.map(|answer| (answer, fallback_type)),
             }
         }
     }
-    Err(rejection)
+    Err(last_rejection)
+}
+
+/// Returns the access modes that suit a volume, the best first.
+fn list_access_modes(spec: &CsiSpec) -> &'static [AccessMode] {
+    let is_read_only = spec.sharing == CsiSharing::ReadOnly;
+    match (spec.is_for_one_node(), is_read_only) {
+        (true, false) => &[AccessMode::SingleNodeWriter],
+        // The drivers of Hetzner and EBS have no mode for readers. The mode for writers is safe, because the
+        // volume is still published read-only.
+        (true, true) => &[AccessMode::SingleNodeReader, AccessMode::SingleNodeWriter],
+        // This includes `sharing: onewriter`, because its writer may be on any node. The leader ensures that
+        // there is only one.
+        (false, false) => &[AccessMode::MultiNodeWriter],
+        (false, true) => &[AccessMode::MultiNodeReader],
+    }
 }
 
 fn create_volume_request(
@@ -357,29 +372,29 @@ fn create_volume_request(
     }
 }
 
-/// Returns the topologies (such as zones) in which a volume may be created. `place` is the topology of the
-/// node of its first task. It is empty if the driver does not support topologies, and then no requirement may
-/// be sent.
-fn build_topology_requirement(spec: &CsiSpec, place: &Topology) -> Option<csi::TopologyRequirement> {
-    if place.is_empty() {
+/// Returns the topologies (such as zones) in which a volume may be created. `task_topology` is the topology
+/// of the node of the volume's first task. It is empty if the driver does not support topologies, and such a
+/// driver must not get a requirement.
+fn build_topology_requirement(spec: &CsiSpec, task_topology: &Topology) -> Option<csi::TopologyRequirement> {
+    if task_topology.is_empty() {
         return None;
     }
     // If the user has listed no requisite topologies, the task's topology and the preferred ones are allowed.
     let mut requisite: Vec<&Topology> = if spec.requisite.is_empty() {
-        [place].into_iter().chain(spec.preferred.iter().filter(|other| *other != place)).collect()
+        let other_preferred = spec.preferred.iter().filter(|preferred| *preferred != task_topology);
+        [task_topology].into_iter().chain(other_preferred).collect()
     } else {
         spec.requisite.iter().collect()
     };
-    let is_reachable_by_task = |other: &Topology| is_reachable(std::slice::from_ref(other), place);
     // Topologies that the task can reach come first, in the order of the user's preference.
-    requisite.sort_by_key(|other| {
-        (
-            !is_reachable_by_task(other),
-            spec.preferred.iter().position(|preferred| preferred == *other).unwrap_or(usize::MAX),
-        )
+    requisite.sort_by_key(|&topology| {
+        let is_unreachable = !is_reachable(std::slice::from_ref(topology), task_topology);
+        let preference =
+            spec.preferred.iter().position(|preferred| preferred == topology).unwrap_or(usize::MAX);
+        (is_unreachable, preference)
     });
     let places: Vec<_> =
-        requisite.into_iter().map(|place| csi::Topology { segments: place.clone() }).collect();
+        requisite.into_iter().map(|topology| csi::Topology { segments: topology.clone() }).collect();
     Some(csi::TopologyRequirement { requisite: places.clone(), preferred: places })
 }
 

@@ -1,5 +1,5 @@
-//! Directories in which plugins mount volumes. A mounted file system may hang or be broken, so the code here
-//! reads the table of mounts instead of entering them. It never deletes files.
+//! Directories in which CSI plugins mount volumes. A mounted file system may hang or be broken, so the code
+//! here reads the table of mounts instead of entering the directories. It never deletes files.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -25,7 +25,8 @@ pub(super) fn share_directory(volumes: &Path, driver: &str) -> io::Result<PathBu
     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
     if !is_mount_point(&directory) {
         mount(Some(&directory), &directory, none, MsFlags::MS_BIND, none)?;
-        // If the parent is shared, each mount would otherwise appear a second time, below the bind mount.
+        // Detach the bind mount from its parent's propagation first. If the parent is shared, each mount of
+        // the plugin would otherwise appear a second time, hidden below the bind mount.
         mount(none, &directory, none, MsFlags::MS_PRIVATE, none)?;
     }
     mount(none, &directory, none, MsFlags::MS_SHARED, none)?;
@@ -50,6 +51,7 @@ pub(super) struct VolumeDirs {
 }
 
 impl VolumeDirs {
+    /// Returns the directories of the volume whose name at the driver is `key`.
     pub(super) fn new(volumes: &Path, driver: &str, key: &str) -> Self {
         let root = volumes.join(DRIVERS_DIR).join(driver).join(key);
         VolumeDirs { staging: root.join("staging"), target: root.join("target"), root }

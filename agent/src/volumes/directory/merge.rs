@@ -1,7 +1,11 @@
 //! Three-way merge of a Compose project's files into a writable volume, much as `git pull` does. It runs when
 //! a task starts, and never replaces what a container has written.
 //!
-//! For each path, it compares the previous delivery (the *record*, `base`), the new delivery, and the disk:
+//! The *project* is the directory of the Compose file, and a *delivery* is one version of its files. The
+//! volume's directory `_data` holds the files in `content`, a *record* of the previous delivery, and the
+//! directory `conflicts`. All paths here are relative to `_data`.
+//!
+//! For each path, the merge compares the record (`base`), the new delivery, and the disk:
 //!
 //! ```text
 //! project     disk                      result
@@ -13,8 +17,9 @@
 //! unchanged   written by a container    the file stays
 //! ```
 //!
-//! An SQLite database and its journals only work together, so all of them stay if a container has written
-//! one. The new record is written last, so that an interrupted merge can be repeated.
+//! An SQLite database and its journals only work together. If a container has written one of these files, the
+//! others are *protected*, and stay as well. The new record is written last, so that an interrupted merge can
+//! be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -36,21 +41,27 @@ use super::{
 /// File in `_data` that gets its final name when it is complete.
 const INCOMING_NAME: &str = ".incoming";
 
-/// Function that returns the chunk with a digest.
+/// User and group of a new file, until `assign_owner` gives it to the container's user.
+const ROOT_OWNER: (u32, u32) = (0, 0);
+
+/// Function that returns the chunk with a digest. The content of a file consists of such chunks.
 pub type Reader<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u8>>;
 
 /// Files of the project for one mount.
 pub struct Delivery<'a> {
     /// Path of the mount's source within the content.
     pub subpath: &'a str,
-    /// Checked listing; `None` if the project has nothing there, so that all files stay.
+    /// Validated list of the project's files, directories and links. `None` if the project has nothing at
+    /// this path, in which case all files stay.
     pub listing: Option<&'a ProjectListing>,
-    /// Id that successive versions of the same project share. A copy that containers have written to loses
-    /// only files of this lineage, because a project from another place may lack files that are data.
+    /// Id that successive versions of the same project share. Once containers have written to the volume, the
+    /// merge only deletes files that were delivered with the same lineage. A project from another place may
+    /// simply lack files that are valuable data.
     pub lineage: &'a str,
     /// User and group with which the container starts, if it can write to the mount.
     pub writer: Option<(u32, u32)>,
-    /// Paths in `_data` that other mounts cover. Removing one would end that mount in running containers.
+    /// Paths in `_data` that other mounts cover. The merge does not remove them, because that would end these
+    /// mounts in running containers.
     pub mount_points: &'a [String],
     /// Source of the files' contents.
     pub read_chunk: Reader<'a>,
@@ -59,7 +70,7 @@ pub struct Delivery<'a> {
 /// State of a path on the disk.
 enum DiskEntry {
     Nothing,
-    /// A file or a link is where the project has a directory on the way.
+    /// One of the path's parents is a file or a symbolic link instead of a directory.
     Blocked,
     Entry(FileHandle),
 }
@@ -79,56 +90,50 @@ impl DirectoryCopy {
     /// If the disk cannot be read or written.
     pub fn merge(&self, delivery: &Delivery<'_>) -> io::Result<()> {
         // Check for writes first: after the merge, an unnoticed write could look like a file of the project.
-        let has_no_data = self.check_unwritten()?;
+        let is_unwritten = self.check_unwritten()?;
         let root = self.open_root()?;
         let merge = Merge { base: root.read_record()?, root, delivery };
-        let top = Self::locate_content(delivery.subpath);
-        merge.root.create_parents(&top)?;
+        let mount_root = Self::locate_content(delivery.subpath);
+        merge.root.create_parents(&mount_root)?;
         let Some(listing) = delivery.listing else {
-            merge.root.create_directory(&top)?;
-            return merge.assign_owner(&top, &ProjectEntry::default());
+            // There is nothing to deliver. As in Docker, the missing source of a mount becomes a directory.
+            merge.root.create_directory(&mount_root)?;
+            return merge.assign_owner(&mount_root, &ProjectEntry::default());
         };
         let entries: BTreeMap<String, &ProjectEntry> =
-            listing.entries.iter().map(|entry| (join_paths(&top, &entry.path), entry)).collect();
-        // Find the paths that the project has removed (children before their directories) or changed.
-        let is_removed = |(path, old): &(&String, &DeliveredEntry)| {
-            let has_left_project = Path::new(path).starts_with(&top) && !entries.contains_key(*path);
-            let has_same_lineage = !old.lineage.is_empty() && old.lineage == delivery.lineage;
-            has_left_project && (has_no_data || has_same_lineage)
-        };
-        let removed: Vec<&String> =
-            merge.base.iter().rev().filter(is_removed).map(|(path, _)| path).collect();
+            listing.entries.iter().map(|entry| (join_paths(&mount_root, &entry.path), entry)).collect();
+        let removed = merge.list_removed(&mount_root, &entries, is_unwritten);
+
+        // Find the protected SQLite files before anything on the disk changes.
         let changed = entries
             .iter()
             .filter(|(path, entry)| merge.base.get(*path).is_none_or(|old| old.content != describe(entry)));
-        // Find the SQLite files that must stay, before anything on the disk changes.
-        let mut in_use = BTreeSet::new();
+        let mut protected = BTreeSet::new();
         for path in changed.map(|(path, _)| path).chain(removed.iter().copied()) {
-            if merge.has_written_journal(path)? {
-                in_use.insert(path);
+            if merge.has_written_companion(path)? {
+                protected.insert(path);
             }
         }
+
         // Apply the removals, and then the updates.
         let mut record = merge.base.clone();
         for path in removed {
-            merge.remove(path, in_use.contains(path)).map_err(|error| explain_failure(path, &error))?;
+            merge.remove(path, protected.contains(path)).map_err(|error| explain_failure(path, &error))?;
             record.remove(path);
         }
         for (path, entry) in &entries {
-            let updated = merge
-                .update(path, entry, in_use.contains(path))
-                .and_then(|()| merge.assign_owner(path, entry));
-            updated.map_err(|error| explain_failure(path, &error))?;
-            let lineage = delivery.lineage.to_owned();
-            record.insert(
-                path.clone(),
-                DeliveredEntry {
-                    content: describe(entry),
-                    mode: entry.mode,
-                    modified: to_modified_time(entry),
-                    lineage,
-                },
-            );
+            merge
+                .update(path, entry, protected.contains(path))
+                .map_err(|error| explain_failure(path, &error))?;
+            merge.assign_owner(path, entry).map_err(|error| explain_failure(path, &error))?;
+            // The record gets the project's version even after a conflict, so the next merge sees no change.
+            let delivered = DeliveredEntry {
+                content: describe(entry),
+                mode: entry.mode,
+                modified: to_modified_time(entry),
+                lineage: delivery.lineage.to_owned(),
+            };
+            record.insert(path.clone(), delivered);
         }
         if record == merge.base { Ok(()) } else { merge.write_record(&record) }
     }
@@ -146,8 +151,8 @@ fn describe(entry: &ProjectEntry) -> Content {
     }
 }
 
-/// Returns the modification time for a delivered file. It is at least 1, because 0 marks mount points, and
-/// listings from before feature level 7 have no times.
+/// Returns the modification time for a delivered file. Listings from before feature level 7 have the time 0,
+/// which is raised to 1, because an empty file with the time 0 is taken for a mount point.
 fn to_modified_time(entry: &ProjectEntry) -> u64 {
     entry.modified.clamp(1, u64::from(u32::MAX))
 }
@@ -175,7 +180,8 @@ fn has_content(file: &FileHandle, content: &Content) -> io::Result<bool> {
     }
 }
 
-/// Sets an owner, unless the user namespace of a rootless agent does not have it.
+/// Sets an owner by calling `change`, a variant of `chown`. It is no error if the user namespace of a
+/// rootless agent does not have that owner.
 fn set_owner(
     change: impl FnOnce(Option<u32>, Option<u32>) -> io::Result<()>,
     (user, group): (u32, u32),
@@ -187,6 +193,26 @@ fn set_owner(
 }
 
 impl Merge<'_> {
+    /// Returns the recorded paths below `mount_root` that the new `entries` lack, and that may be deleted.
+    /// Children come before their directories.
+    fn list_removed(
+        &self,
+        mount_root: &str,
+        entries: &BTreeMap<String, &ProjectEntry>,
+        is_unwritten: bool,
+    ) -> Vec<&String> {
+        let mut removed = Vec::new();
+        for (path, old) in self.base.iter().rev() {
+            let has_left_project = Path::new(path).starts_with(mount_root) && !entries.contains_key(path);
+            // Uploaded files have an empty lineage, which matches no delivery.
+            let has_same_lineage = !old.lineage.is_empty() && old.lineage == self.delivery.lineage;
+            // A volume that no container has written to holds no data that could be lost.
+            if has_left_project && (is_unwritten || has_same_lineage) {
+                removed.push(path);
+            }
+        }
+        removed
+    }
     fn find(&self, path: &str) -> io::Result<DiskEntry> {
         match self.root.open(path) {
             Ok(file) => Ok(DiskEntry::Entry(file)),
@@ -200,12 +226,18 @@ impl Merge<'_> {
 
     /// Returns whether no container has written the entry that is at a path.
     fn is_untouched(&self, path: &str, file: &FileHandle) -> io::Result<bool> {
-        self.base.get(path).map_or(Ok(is_mount_point(file.metadata())), |old| has_content(file, &old.content))
+        match self.base.get(path) {
+            Some(old) => has_content(file, &old.content),
+            // The entry was not delivered, so a container has created it, unless it is the agent's empty
+            // mount point.
+            None => Ok(is_mount_point(file.metadata())),
+        }
     }
 
     /// Returns whether `path` is an SQLite database or journal, and a container has written another file of
-    /// the same database.
-    fn has_written_journal(&self, path: &str) -> io::Result<bool> {
+    /// the same database. For `app.db-wal`, the other files are `app.db` and the journals with other
+    /// suffixes. Any path without such a suffix is treated as a database.
+    fn has_written_companion(&self, path: &str) -> io::Result<bool> {
         let database = JOURNAL_ENDS.iter().find_map(|end| path.strip_suffix(end)).unwrap_or(path);
         let files = JOURNAL_ENDS.iter().chain(&[""]).map(|end| format!("{database}{end}"));
         for other in files.filter(|other| other != path) {
@@ -221,24 +253,26 @@ impl Merge<'_> {
     }
 
     /// Handles a path that the project has removed: deletes it, or marks a conflict if a container has
-    /// written it. `is_in_use` is true if the path must stay as it is on the disk.
-    fn remove(&self, path: &str, is_in_use: bool) -> io::Result<()> {
+    /// written it or it is protected.
+    fn remove(&self, path: &str, is_protected: bool) -> io::Result<()> {
         self.remove_conflict(path);
         // Errors are ignored, because the record is untrusted and may contain invalid paths.
         let Ok(DiskEntry::Entry(file)) = self.find(path) else { return Ok(()) };
         if self.delivery.mount_points.iter().any(|covered| covered == path) {
-            Ok(())
-        } else if !is_in_use && self.is_untouched(path, &file)? {
-            self.unlink(path, &file)
-        } else if file.metadata().is_dir() {
-            Ok(())
-        } else {
-            let mark = join_paths(REMOVAL_CONFLICTS, path);
-            self.create_conflict_parents(&mark)?;
-            // Earlier marks are in the way if the path was a directory before.
-            if_exists(fs::remove_dir_all(&self.root.locate(&mark)?.path))?;
-            self.replace(&mark, |incoming| create_file(incoming).map(drop))
+            return Ok(());
         }
+        if !is_protected && self.is_untouched(path, &file)? {
+            return self.unlink(path, &file);
+        }
+        // A directory that has to stay, usually because it still has files, is no conflict itself.
+        if file.metadata().is_dir() {
+            return Ok(());
+        }
+        let mark = join_paths(REMOVAL_CONFLICTS, path);
+        self.create_conflict_parents(&mark)?;
+        // If the path was a directory before, the marks of its files are in the way.
+        if_exists(fs::remove_dir_all(&self.root.locate(&mark)?.path))?;
+        self.replace(&mark, |incoming| create_file(incoming).map(drop))
     }
 
     fn unlink(&self, path: &str, file: &FileHandle) -> io::Result<()> {
@@ -251,9 +285,9 @@ impl Merge<'_> {
         if_exists(removed).map(drop)
     }
 
-    /// Handles a path of the new delivery: installs it, or records a conflict if a container has written it.
-    /// `is_in_use` is true if the path must stay as it is on the disk.
-    fn update(&self, path: &str, entry: &ProjectEntry, is_in_use: bool) -> io::Result<()> {
+    /// Handles a path of the new delivery: installs it, or records a conflict if a container has written it
+    /// or it is protected.
+    fn update(&self, path: &str, entry: &ProjectEntry, is_protected: bool) -> io::Result<()> {
         let old = self.base.get(path);
         let content = describe(entry);
         let found = self.find(path)?;
@@ -261,27 +295,32 @@ impl Merge<'_> {
             return self.update_directory(path, entry, found);
         }
         let has_new_content = old.is_none_or(|old| old.content != content);
-        if !has_new_content
-            && old.is_some_and(|old| (old.mode, old.modified) == (entry.mode, to_modified_time(entry)))
-        {
+        let has_new_metadata =
+            old.is_none_or(|old| (old.mode, old.modified) != (entry.mode, to_modified_time(entry)));
+        if !has_new_content && !has_new_metadata {
             return Ok(());
         }
-        // If such a file is missing, a container has deleted it.
         let was_delivered =
             old.is_some_and(|old| matches!(old.content, Content::File { .. } | Content::Link(_)));
         match found {
-            DiskEntry::Nothing if has_new_content && !is_in_use && !was_delivered => {
+            // The file is new. If it was delivered before and is missing now, a container has deleted it,
+            // which counts as a write.
+            DiskEntry::Nothing if has_new_content && !is_protected && !was_delivered => {
                 self.remove_conflict(path);
-                self.install(path, entry, (0, 0))
+                self.install(path, entry, ROOT_OWNER)
             }
-            DiskEntry::Entry(file) if !is_in_use && self.is_untouched(path, &file)? => {
+            // No container has written the entry, so it is replaced and keeps its owner.
+            DiskEntry::Entry(file) if !is_protected && self.is_untouched(path, &file)? => {
                 if file.metadata().is_dir() {
                     self.unlink(path, &file)?;
                 }
                 self.remove_conflict(path);
                 self.install(path, entry, (file.metadata().uid(), file.metadata().gid()))
             }
+            // In the remaining cases, the disk stays as it is. A new mode or time alone is not worth a
+            // conflict.
             _ if !has_new_content => Ok(()),
+            // The disk already has the project's new content.
             DiskEntry::Entry(file) if has_content(&file, &content)? => {
                 self.remove_conflict(path);
                 Ok(())
@@ -290,29 +329,38 @@ impl Merge<'_> {
         }
     }
 
+    /// Handles a directory of the new delivery: creates it, or applies a changed mode.
     fn update_directory(&self, path: &str, entry: &ProjectEntry, found: DiskEntry) -> io::Result<()> {
         let old_mode =
             self.base.get(path).filter(|old| old.content == Content::Directory).map(|old| old.mode);
         let directory = match found {
-            // A directory that the project did not deliver may hold uploaded data, or be a mount point.
             DiskEntry::Entry(file) if file.metadata().is_dir() => {
+                // Only a directory that the project has delivered gets a new mode. Any other may hold
+                // uploaded data, or be a mount point.
                 let has_new_mode = old_mode.is_some_and(|mode| mode != entry.mode);
-                has_new_mode.then_some(file)
+                if !has_new_mode {
+                    return Ok(());
+                }
+                file
             }
+            // A file or link that no container has written makes way for the directory.
             DiskEntry::Entry(file) if self.is_untouched(path, &file)? => {
                 self.unlink(path, &file)?;
                 self.root.create_directory(path)?;
-                Some(self.root.open(path)?)
+                self.root.open(path)?
             }
             DiskEntry::Nothing => {
                 self.root.create_directory(path)?;
-                Some(self.root.open(path)?)
+                self.root.open(path)?
             }
-            // The files within it become conflicts.
-            DiskEntry::Entry(_) | DiskEntry::Blocked => None,
+            // What a container has written stays. The project's files within the directory become conflicts.
+            DiskEntry::Entry(_) | DiskEntry::Blocked => return Ok(()),
         };
-        let directory = directory.filter(|file| file.metadata().is_dir());
-        directory.map_or(Ok(()), |file| fs::set_permissions(file.path(), Permissions::from_mode(entry.mode)))
+        // A running container may have put something else there meanwhile.
+        if !directory.metadata().is_dir() {
+            return Ok(());
+        }
+        fs::set_permissions(directory.path(), Permissions::from_mode(entry.mode))
     }
 
     /// Changes the owner of a root-owned entry to the container's user, so that the container can write it.
@@ -337,7 +385,7 @@ impl Merge<'_> {
         let kept = join_paths(CONFLICTS_NAME, path);
         self.create_conflict_parents(&kept)?;
         self.remove_conflict(path);
-        self.install(&kept, entry, (0, 0))?;
+        self.install(&kept, entry, ROOT_OWNER)?;
         self.assign_owner(&kept, entry)
     }
 
@@ -353,12 +401,13 @@ impl Merge<'_> {
         self.root.create_parents(kept)
     }
 
+    /// Removes what `conflicts` has for a path. Errors are ignored: most paths have no conflict, and a
+    /// conflict that stays is only shown to the user.
     fn remove_conflict(&self, path: &str) {
-        // Most paths have none, and a conflict that stays is listed as a problem.
         if let Ok(location) = self.root.locate(&join_paths(CONFLICTS_NAME, path)) {
             let _ = fs::remove_file(&location.path).or_else(|_| fs::remove_dir_all(&location.path));
         }
-        // A removed directory keeps the marks of the files within it.
+        // Only a file is removed here. For a directory, the marks of the files within it must stay.
         if let Ok(location) = self.root.locate(&join_paths(REMOVAL_CONFLICTS, path)) {
             let _ = fs::remove_file(&location.path);
         }
@@ -378,16 +427,19 @@ impl Merge<'_> {
             set_owner(|user, group| std::os::unix::fs::fchown(&file, user, group), owner)?;
             file.set_permissions(Permissions::from_mode(entry.mode))?;
             file.set_modified(UNIX_EPOCH + Duration::from_secs(to_modified_time(entry)))?;
-            // After a loss of power, an incomplete file would look like one that a container has written.
+            // Without the sync, a loss of power could leave an incomplete file, which would look as if a
+            // container had written it.
             file.sync_all()
         })
     }
 
     fn write_record(&self, record: &Record) -> io::Result<()> {
-        // The record must not reach the disk before the names of its files.
+        // The record must not reach the disk before the directory entries of its files, so sync their
+        // directories first. Uploaded files, which have no lineage, were not written by a merge.
         let merged = record.iter().filter(|(_, delivered)| !delivered.lineage.is_empty());
         let parents: BTreeSet<&str> = merged.filter_map(|(path, _)| Some(path.rsplit_once('/')?.0)).collect();
         for parent in parents {
+            // `locate` opens the parent of its path, so any file name in the directory will do.
             if let Ok(location) = self.root.locate(&join_paths(parent, INCOMING_NAME)) {
                 rustix::fs::fsync(&location.parent)?;
             }

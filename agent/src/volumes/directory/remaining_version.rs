@@ -14,7 +14,7 @@ fn covers(outer: &DirectoryMount, inner: &DirectoryMount) -> bool {
     outer.volume == inner.volume && Path::new(&inner.subpath).starts_with(&outer.subpath)
 }
 
-/// Returns whether the project delivers files to a mount.
+/// Returns whether the project has any files for a mount. Otherwise the mount has no version.
 fn has_files(mount: &DirectoryMount) -> bool {
     !mount.version.is_empty()
 }
@@ -31,8 +31,9 @@ fn overlaps_other_version(ended: &DirectoryMount, remaining: &[&DirectoryMount])
 /// Returns the positions in `remaining` of the mounts to merge again, in this order. `ended` are the mounts
 /// of the ended task, and `remaining` the mounts of the node's other tasks, the oldest first.
 pub fn select_merges(ended: &[DirectoryMount], remaining: &[&DirectoryMount]) -> Vec<usize> {
-    // From the newest to the oldest, select each mount that no newer mount covers.
     let mut selected: Vec<usize> = Vec::new();
+    // A newer mount of the same directory, or of one above it, overwrites the files of an older mount. So go
+    // from the newest to the oldest, and select each mount that no selected one covers.
     for (position, mount) in remaining.iter().enumerate().rev() {
         if has_files(mount) && !selected.iter().any(|newer| covers(remaining[*newer], mount)) {
             selected.push(position);
@@ -43,6 +44,7 @@ pub fn select_merges(ended: &[DirectoryMount], remaining: &[&DirectoryMount]) ->
         let volume = &remaining[*position].volume;
         ended.iter().any(|mount| mount.volume == *volume && overlaps_other_version(mount, remaining))
     });
+    // Merge the oldest first, so that newer mounts of subdirectories win.
     selected.reverse();
     selected
 }

@@ -15,8 +15,8 @@ use wharf_proto::project::{CONTENT_NAME, JOURNAL_ENDS, MAX_MOUNT_BYTES, join_pat
 
 use super::{Content, DeliveredEntry, RECORD_NAME, Record};
 
-/// Largest number of entries that are examined. The entries nearest to the root come first, and the others
-/// count as written.
+/// Largest number of entries that are examined, those nearest to the root first. Further files are missing
+/// from the record, so a merge treats them as written by a container and never replaces them.
 const MAX_ENTRIES: usize = 10_000;
 
 /// Writes the record for the `_data` of a complete upload, which no container can reach yet. It reads no
@@ -34,11 +34,16 @@ pub fn record_upload(data: &Path) -> io::Result<()> {
         if found.is_dir() {
             for entry in fs::read_dir(&location)?.take(remaining_entries) {
                 remaining_entries -= 1;
-                queue.extend(entry?.file_name().to_str().map(|name| join_paths(&path, name)));
+                // The record cannot hold a name that is not UTF-8.
+                if let Some(name) = entry?.file_name().to_str() {
+                    queue.push_back(join_paths(&path, name));
+                }
             }
         } else if let Some(content) = describe(&location, &path, &found)? {
-            // A merge removes only files of its own lineage (the id of the project's source), and never those
-            // with an empty lineage. Uploaded files may be the only copy of the data.
+            // The *lineage* identifies the project that has delivered a file, and a merge deletes only files
+            // of its own lineage. Uploaded files may be the only copy of the data, so they get an empty
+            // lineage, which matches none. They are recognised by `content` alone, so `mode` and `modified`
+            // stay 0.
             record.insert(path, DeliveredEntry { content, mode: 0, modified: 0, lineage: String::new() });
         }
     }
@@ -46,8 +51,12 @@ pub fn record_upload(data: &Path) -> io::Result<()> {
     File::create_new(data.join(RECORD_NAME))?.write_all(&serde_json::to_vec(&record)?)
 }
 
-/// Returns `None` for a file that a project must not replace: a large file is data, and a journal protects
-/// its database.
+/// Returns what the record stores about a file or link. Returns `None` to leave it out of the record, so that
+/// a merge treats it as written by a container and never replaces it. That applies to:
+///
+/// * a file that is too large to come from a project, and so must be data
+/// * an SQLite journal, which then also protects its database from being replaced
+/// * a link whose target is not UTF-8
 fn describe(location: &Path, path: &str, found: &Metadata) -> io::Result<Option<Content>> {
     if found.is_symlink() {
         return Ok(fs::read_link(location)?.to_str().map(|target| Content::Link(target.to_owned())));
