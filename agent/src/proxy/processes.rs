@@ -69,7 +69,7 @@ struct Process {
     certificates_problem: String,
 }
 
-/// Result of [`Processes::reconcile`].
+/// Result of `Processes::reconcile`.
 pub(super) struct ProcessesStatus {
     /// Ports that are served.
     pub(super) ports: Vec<u32>,
