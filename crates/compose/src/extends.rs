@@ -1,5 +1,7 @@
-//! Resolves `extends`: a service inherits the keys that it does not set from another service, in this or
-//! another file.
+//! Resolves `extends`: a service inherits the keys that it does not set from another service, its base, in
+//! this or another file.
+//!
+//! Errors are added to the session's report. A function that returns `None` has reported the reason.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,10 +19,14 @@ use crate::tree::{Entry, Map, Node, Value};
 /// Longest chain of services that extend each other.
 const MAX_CHAIN: usize = 32;
 
+/// Index in `Extender::files` of the file whose services are resolved.
+const MAIN_FILE: usize = 0;
+
 /// Resolves the `extends` of one file's services.
 pub(crate) struct Extender<'s, 'a> {
     session: &'s mut Session<'a>,
     settings: &'s ProjectSettings<'s>,
+    /// The main file, followed by the files that `extends` has referred to so far.
     files: Vec<ExtendedFile>,
 }
 
@@ -30,7 +36,8 @@ struct ExtendedFile {
     /// Directory for relative paths in the file.
     dir: PathBuf,
     services: Map,
-    /// Set if the services are already checked, interpolated and normalised.
+    /// Whether the services are already checked, interpolated and normalised. This is true for the main file.
+    /// In other files, only the services that are used as a base go through `prepare_service`.
     is_prepared: bool,
     /// Results by service name. `None` means that an error was reported.
     resolved: BTreeMap<String, Option<Node>>,
@@ -39,7 +46,9 @@ struct ExtendedFile {
 /// Service and file that `extends` refers to.
 struct ExtendsTarget {
     service: String,
+    /// Position of the service's name.
     pos: Pos,
+    /// Path of the file, and the position of that path. `None` means the file that contains the `extends`.
     file: Option<(String, Pos)>,
 }
 
@@ -50,8 +59,8 @@ impl<'s, 'a> Extender<'s, 'a> {
 
     /// Returns the services of the file at `path`, each merged with the service that it extends.
     pub(crate) fn resolve_all(mut self, path: PathBuf, services: Map) -> Map {
-        let extends = |entry: &Entry| entry.value.as_map().is_some_and(|map| map.contains_key("extends"));
-        if !services.values().any(extends) {
+        let has_extends = |entry: &Entry| entry.value.as_map().is_some_and(|map| map.contains_key("extends"));
+        if !services.values().any(has_extends) {
             return services;
         }
         let dir = self.settings.dir.to_owned();
@@ -60,7 +69,7 @@ impl<'s, 'a> Extender<'s, 'a> {
         self.files.push(ExtendedFile { path, dir, services, is_prepared: true, resolved: BTreeMap::new() });
         let mut resolved = Map::new();
         for (name, key_pos) in names {
-            if let Some(value) = self.resolve_service(0, &name, key_pos, &mut Vec::new()) {
+            if let Some(value) = self.resolve_service(MAIN_FILE, &name, key_pos, &mut Vec::new()) {
                 resolved.insert(name, Entry { key_pos, value });
             }
         }
@@ -86,6 +95,7 @@ impl<'s, 'a> Extender<'s, 'a> {
             self.session.report.error(pos, format!("extends is nested more than {MAX_CHAIN} levels deep"));
             return None;
         }
+        // A service is resolved only once, but each copy of the result takes memory and is charged.
         if let Some(resolved) = self.files[file_index].resolved.get(name) {
             let weight = resolved.as_ref().map_or(0, Node::weight);
             return if self.charge_budget(weight, pos) {
@@ -102,7 +112,8 @@ impl<'s, 'a> Extender<'s, 'a> {
     }
 
     /// Counts a copied service against the budget for the size of a project, because many services can extend
-    /// a large one. `weight` is the size of the service (see [`Node::weight`]).
+    /// a large one. `weight` is the size of the service (see [`Node::weight`]). Returns false if the budget
+    /// is used up.
     fn charge_budget(&mut self, weight: usize, pos: Pos) -> bool {
         let is_affordable = self.session.budget.spend(weight);
         if !is_affordable {
@@ -111,6 +122,8 @@ impl<'s, 'a> Extender<'s, 'a> {
         is_affordable
     }
 
+    /// Copies the service `name`, resolves its base, and merges the copy over the base. A service without
+    /// `extends` is returned without a merge.
     fn merge_with_base(
         &mut self,
         file_index: usize,
@@ -142,15 +155,15 @@ impl<'s, 'a> Extender<'s, 'a> {
             return Some(node);
         }
         // The short form, a service name, was converted to a mapping by `normalise`.
-        let base = self.parse_extends(&extends.value, name)?;
-        let base_index = match base.file {
+        let target = self.parse_extends(&extends.value, name)?;
+        let base_index = match target.file {
             Some((file, pos)) => {
                 let path = resolve_path(&self.files[file_index].dir, Path::new(&file));
                 self.open_file(path, pos)?
             }
             None => file_index,
         };
-        let base = self.resolve_service(base_index, &base.service, base.pos, chain)?;
+        let base = self.resolve_service(base_index, &target.service, target.pos, chain)?;
         Some(merge::merge_services(base, node))
     }
 
@@ -162,7 +175,7 @@ impl<'s, 'a> Extender<'s, 'a> {
             report.error(extends.pos, format!("{path}: expected a service name or a mapping, found {found}"));
             return None;
         };
-        let mut text = |key: &str| {
+        let mut read_text = |key: &str| {
             let node = &map.get(key)?.value;
             match node.as_text().filter(|text| !text.is_empty()) {
                 Some(text) => Some((text.to_owned(), node.pos)),
@@ -173,8 +186,8 @@ impl<'s, 'a> Extender<'s, 'a> {
                 }
             }
         };
-        let service = text("service");
-        let file = text("file");
+        let service = read_text("service");
+        let file = read_text("file");
         if service.is_none() && !map.contains_key("service") {
             report.error(extends.pos, format!("{path}: the key service is missing"));
         }
@@ -205,6 +218,8 @@ impl<'s, 'a> Extender<'s, 'a> {
         Some(self.files.len() - 1)
     }
 
+    /// Does for a base in another file what `project_files.rs` has done for the main file: checks the keys,
+    /// replaces variables, and expands short forms and relative paths.
     fn prepare_service(&mut self, file_index: usize, name: &str, node: &mut Node) {
         let path = format!("services.{name}");
         let Session { report, budget, .. } = &mut *self.session;

@@ -1,4 +1,4 @@
-//! Finds the files of a project if none are given.
+//! Finds the Compose files and env files of a project if the user has named no Compose file.
 
 use std::path::{Path, PathBuf};
 
@@ -36,9 +36,13 @@ pub struct ProjectFiles {
     pub ignored_files: Vec<PathBuf>,
 }
 
-/// Finds the files of a project as Docker does. These are the files in `COMPOSE_FILE` (from the environment
-/// or `.env`), or else the first file with a default name in the current directory or its nearest parent,
-/// with its override file. Returns `None` if there are none.
+/// Finds the files of a project as Docker does:
+///
+/// 1. the files in `COMPOSE_FILE`, if the environment or `.env` sets this variable;
+/// 2. otherwise a file with a default name and its override file, in the current directory or in the nearest
+///    parent that has such a file.
+///
+/// Returns `None` if there are none.
 pub fn find_files(input: &LoadInput, source: &dyn FileSource) -> Option<ProjectFiles> {
     let directory = &input.working_dir;
     let variables = read_variables(input, source);
@@ -59,14 +63,14 @@ pub fn find_files(input: &LoadInput, source: &dyn FileSource) -> Option<ProjectF
                 .collect()
         };
         let mut files = find_existing(DEFAULT_FILE_NAMES);
-        // Only the first existing name counts, here and for the override file.
-        let mut ignored_files = files.split_off(files.len().min(1));
         if files.is_empty() {
             return None;
         }
-        let mut overrides = find_existing(OVERRIDE_FILE_NAMES);
-        ignored_files.extend(overrides.split_off(overrides.len().min(1)));
-        files.extend(overrides);
+        // Only the first existing name is used, here and for the override file.
+        let mut ignored_files = files.split_off(1);
+        let mut overrides = find_existing(OVERRIDE_FILE_NAMES).into_iter();
+        files.extend(overrides.next());
+        ignored_files.extend(overrides);
         Some(ProjectFiles { files, env_files: input.env_files.clone(), ignored_files })
     })
 }
@@ -80,8 +84,10 @@ fn read_variables(input: &LoadInput, source: &dyn FileSource) -> Variables {
     session.read_variables(files, MissingFile::Ignore, &input.environment)
 }
 
-/// Chooses the env files of a project in another directory: `.env` there, and `.env` in the current
-/// directory, which has precedence.
+/// Chooses the env files for the Compose `files` that `COMPOSE_FILE` names.
+///
+/// If these are in another directory and the user has named no env files, the result is `.env` there and then
+/// `.env` in the current directory, which has precedence. Otherwise the choice of `input` is kept.
 fn choose_env_files(input: &LoadInput, source: &dyn FileSource, files: &[PathBuf]) -> Option<Vec<PathBuf>> {
     let current_file = input.working_dir.join(".env");
     let first = resolve_path(&input.working_dir, files.first()?);

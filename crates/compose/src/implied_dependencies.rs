@@ -23,13 +23,16 @@ struct ImpliedDependency {
 }
 
 /// Replaces references to containers by references to services, if a service has this `container_name`.
+///
+/// For a service `db` with `container_name: pg`, `network_mode: container:pg` becomes `service:db`, and the
+/// item `container:pg:ro` of `volumes_from` becomes `db:ro`.
 pub(crate) fn resolve_container_names(root: &mut Map) {
     let Some(services) = root.get_mut("services").and_then(|entry| entry.value.as_map_mut()) else { return };
-    let mut names = BTreeMap::new();
+    let mut services_by_container = BTreeMap::new();
     for (service, entry) in services.iter() {
         let container = entry.value.as_map().and_then(|service| service.get("container_name"));
         if let Some(name) = container.and_then(|entry| entry.value.as_text()) {
-            names.insert(name.to_owned(), service.clone());
+            services_by_container.insert(name.to_owned(), service.clone());
         }
     }
     let find_service = |text: &str| -> Option<String> {
@@ -37,7 +40,7 @@ pub(crate) fn resolve_container_names(root: &mut Map) {
         // A reference in `volumes_from` can end in `:ro` or `:rw`, which is kept.
         let (name, mode) =
             container.split_once(':').map_or((container, ""), |(name, _)| (name, &container[name.len()..]));
-        names.get(name).map(|service| format!("{service}{mode}"))
+        services_by_container.get(name).map(|service| format!("{service}{mode}"))
     };
     for service in services.values_mut().filter_map(|entry| entry.value.as_map_mut()) {
         for key in NAMESPACE_KEYS {
@@ -60,10 +63,11 @@ pub(crate) fn resolve_container_names(root: &mut Map) {
 
 /// Adds implied dependencies to `depends_on`, except for services that are already listed there.
 pub(crate) fn add_to_services(root: &mut Map) {
-    let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
-    for service in services.into_iter().flatten().filter_map(|(_, entry)| entry.value.as_map_mut()) {
+    let Some(services) = root.get_mut("services").and_then(|entry| entry.value.as_map_mut()) else { return };
+    for service in services.values_mut().filter_map(|entry| entry.value.as_map_mut()) {
         let implied = find_implied_dependencies(service);
         let Some(ImpliedDependency { pos: first_pos, .. }) = implied.first() else { continue };
+        // A missing `depends_on` is created. It gets the position of the first reference, for messages.
         let no_dependencies = Node::new(*first_pos, Value::Map(Map::new()));
         let empty = Entry { key_pos: *first_pos, value: no_dependencies.clone() };
         let declared = &mut service.entry("depends_on".to_owned()).or_insert(empty).value;
@@ -95,6 +99,7 @@ fn find_implied_dependencies(service: &Map) -> Vec<ImpliedDependency> {
     for (key, restart) in [("links", true), ("volumes_from", false)] {
         let Some(Value::List(items)) = service.get(key).map(|entry| &entry.value.value) else { continue };
         for item in items {
+            // An item is `SERVICE`, `SERVICE:ALIAS`, `SERVICE:MODE` or `container:NAME`.
             let name = item.as_text().and_then(|text| text.split(':').next()).unwrap_or_default();
             // References to containers are rejected when `volumes_from` is parsed.
             if !name.is_empty() && name != "container" {

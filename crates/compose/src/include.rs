@@ -1,4 +1,7 @@
 //! Resolves `include`: adds the services, volumes and other entries of other projects.
+//!
+//! Errors are added to the session's report. A parameter `key` names a place in the YAML tree for these
+//! messages, such as `include[0].path`.
 
 use std::path::{Path, PathBuf};
 
@@ -12,12 +15,12 @@ use crate::tree::{Map, Node, Value};
 /// Largest depth of nested includes.
 const MAX_DEPTH: usize = 16;
 
-/// Adds the projects in `includes` to the tree of `path`.
+/// Adds the projects in `includes` to `root`, the tree of the file `including_file`.
 pub(crate) fn add_included_projects(
     session: &mut Session<'_>,
     root: &mut Map,
     includes: &Node,
-    path: &Path,
+    including_file: &Path,
     settings: &ProjectSettings<'_>,
 ) {
     let Value::List(entries) = &includes.value else {
@@ -28,7 +31,7 @@ pub(crate) fn add_included_projects(
         return;
     };
     let mut included_by = settings.included_by.to_vec();
-    included_by.push(path.to_owned());
+    included_by.push(including_file.to_owned());
     for (index, entry) in entries.iter().enumerate() {
         if let Some(tree) = load_project(session, entry, &format!("include[{index}]"), &included_by, settings)
         {
@@ -45,21 +48,21 @@ struct Include {
     env_files: Option<Vec<(PathBuf, Pos)>>,
 }
 
-/// Loads the project of one entry of `include`. `path` is the key of the entry, for messages. `included_by`
-/// contains the files that include this project, outermost first.
+/// Loads the project of one entry of `include`. `included_by` contains the files that include this project,
+/// outermost first.
 fn load_project(
     session: &mut Session<'_>,
     entry: &Node,
-    path: &str,
+    key: &str,
     included_by: &[PathBuf],
     settings: &ProjectSettings<'_>,
 ) -> Option<Map> {
-    let include = parse_include(session, entry, path, settings.dir)?;
+    let include = parse_include(session, entry, key, settings.dir)?;
     if included_by.len() > MAX_DEPTH {
         session.report.error(entry.pos, format!("include is nested more than {MAX_DEPTH} levels deep"));
         return None;
     }
-    let mut files = Vec::new();
+    let mut documents = Vec::new();
     for (file, pos) in &include.files {
         if included_by.contains(file) {
             let names: Vec<String> = included_by
@@ -70,15 +73,17 @@ fn load_project(
             session.report.error(*pos, format!("include forms a cycle: {}", names.join(" -> ")));
             return None;
         }
-        files.extend(session.read_compose_file(file, *pos)?);
+        documents.extend(session.read_compose_file(file, *pos)?);
     }
     let variables = read_variables(session, &include, settings.variables);
     let settings = ProjectSettings { dir: &include.dir, variables: &variables, included_by };
-    Some(load_files(session, files, &settings))
+    Some(load_files(session, documents, &settings))
 }
 
-fn parse_include(session: &mut Session<'_>, entry: &Node, path: &str, dir: &Path) -> Option<Include> {
-    let (files, directory, env_files) = match &entry.value {
+/// Parses an entry of `include`: a path, or a mapping with `path`, `project_directory` and `env_file`.
+/// Relative paths start at `dir`.
+fn parse_include(session: &mut Session<'_>, entry: &Node, key: &str, dir: &Path) -> Option<Include> {
+    let (files_node, directory_node, env_files_node) = match &entry.value {
         Value::Map(map) => {
             let get = |key: &str| map.get(key).map(|entry| &entry.value).filter(|node| !node.is_null());
             (get("path"), get("project_directory"), get("env_file"))
@@ -86,35 +91,35 @@ fn parse_include(session: &mut Session<'_>, entry: &Node, path: &str, dir: &Path
         Value::Scalar(_) => (Some(entry), None, None),
         Value::Null | Value::List(_) => (None, None, None),
     };
-    let Some(files) = files else {
+    let Some(files_node) = files_node else {
         session.report.error_hint(
             entry.pos,
-            format!("{path}: expected a path, found {}", entry.describe()),
+            format!("{key}: expected a path, found {}", entry.describe()),
             "write a path, or a mapping with the key path",
         );
         return None;
     };
-    let files = parse_paths(session, files, &format!("{path}.path"), dir)?;
-    let project_dir = match directory {
-        Some(directory) => {
-            parse_paths(session, directory, &format!("{path}.project_directory"), dir)?.into_iter().next()?.0
+    let files = parse_paths(session, files_node, &format!("{key}.path"), dir)?;
+    let project_dir = match directory_node {
+        Some(node) => {
+            let directories = parse_paths(session, node, &format!("{key}.project_directory"), dir)?;
+            let (directory, _) = directories.into_iter().next()?;
+            directory
         }
-        None => files.first()?.0.parent().map_or_else(|| dir.to_owned(), Path::to_owned),
+        None => {
+            let (first_file, _) = files.first()?;
+            first_file.parent().map_or_else(|| dir.to_owned(), Path::to_owned)
+        }
     };
-    let env_files = match env_files {
-        Some(node) => Some(parse_paths(session, node, &format!("{path}.env_file"), dir)?),
+    let env_files = match env_files_node {
+        Some(node) => Some(parse_paths(session, node, &format!("{key}.env_file"), dir)?),
         None => None,
     };
     Some(Include { files, dir: project_dir, env_files })
 }
 
-/// Parses a path or a list of paths.
-fn parse_paths(
-    session: &mut Session<'_>,
-    node: &Node,
-    path: &str,
-    dir: &Path,
-) -> Option<Vec<(PathBuf, Pos)>> {
+/// Parses a path or a list of paths. Returns `None` if an item is invalid or the list is empty.
+fn parse_paths(session: &mut Session<'_>, node: &Node, key: &str, dir: &Path) -> Option<Vec<(PathBuf, Pos)>> {
     let items = match &node.value {
         Value::List(items) => items.as_slice(),
         Value::Null | Value::Scalar(_) | Value::Map(_) => std::slice::from_ref(node),
@@ -123,11 +128,16 @@ fn parse_paths(
     for item in items {
         match item.as_text().filter(|text| !text.is_empty()) {
             Some(text) if text.contains("://") => {
-                session.report.error(item.pos, format!("{path}: remote files are not supported: download the file, and include it by its path"));
+                session.report.error(
+                    item.pos,
+                    format!(
+                        "{key}: remote files are not supported: download the file, and include it by its path"
+                    ),
+                );
             }
             Some(text) => found.push((resolve_path(dir, Path::new(text)), item.pos)),
             None => {
-                session.report.error(item.pos, format!("{path}: expected a path, found {}", item.describe()));
+                session.report.error(item.pos, format!("{key}: expected a path, found {}", item.describe()));
             }
         }
     }
@@ -151,14 +161,14 @@ fn merge_project(session: &mut Session<'_>, root: &mut Map, mut tree: Map, pos: 
         let Some(mut entry) = tree.shift_remove(section) else { continue };
         let Some(definitions) = entry.value.as_map_mut().map(std::mem::take) else { continue };
         // A section that is missing in the including file starts empty, so that the entries are added below.
-        let slot = root.entry(section.to_owned()).or_insert_with(|| {
+        let root_section = root.entry(section.to_owned()).or_insert_with(|| {
             entry.value.value = Value::Map(Map::new());
             entry
         });
-        if slot.value.is_null() {
-            slot.value.value = Value::Map(Map::new());
+        if root_section.value.is_null() {
+            root_section.value.value = Value::Map(Map::new());
         }
-        let Some(existing_entries) = slot.value.as_map_mut() else { continue };
+        let Some(existing_entries) = root_section.value.as_map_mut() else { continue };
         for (name, definition) in definitions {
             match existing_entries.get(&name) {
                 None => {

@@ -28,9 +28,15 @@ pub(crate) fn interpolate(node: &mut Node, variables: &Variables, report: &mut R
     match &mut node.value {
         Value::Null => {}
         Value::Scalar(scalar) => interpolate_scalar(scalar, node.pos, variables, report, budget),
-        Value::List(items) => items.iter_mut().for_each(|item| interpolate(item, variables, report, budget)),
+        Value::List(items) => {
+            for item in items {
+                interpolate(item, variables, report, budget);
+            }
+        }
         Value::Map(map) => {
-            map.values_mut().for_each(|entry| interpolate(&mut entry.value, variables, report, budget));
+            for entry in map.values_mut() {
+                interpolate(&mut entry.value, variables, report, budget);
+            }
         }
     }
 }
@@ -61,36 +67,38 @@ fn interpolate_scalar(
             *scalar = Scalar { text, style: Style::Text };
         }
         Err(failure) => {
-            let scalar_pos = pos;
-            let pos = locate_error(&scalar.text, failure.offset, scalar_pos, report);
+            let error_pos = locate_error(&scalar.text, failure.offset, pos, report);
             match failure.hint {
-                Some(hint) => report.error_hint(pos, failure.message, hint),
-                None => report.error(pos, failure.message),
+                Some(hint) => report.error_hint(error_pos, failure.message, hint),
+                None => report.error(error_pos, failure.message),
             }
             // Later steps get an empty string and report no further errors about it.
-            report.suppress(scalar_pos);
+            report.suppress(pos);
             *scalar = Scalar { text: String::new(), style: Style::Invalid };
         }
     }
 }
 
 /// Returns the position in the file of the character at `offset` of a string that starts at `start`.
+///
+/// Quotes, escapes and folded lines shift the offset, so the faulty expression is searched for in the text of
+/// the file. If it is not found, the result is `start`.
 fn locate_error(text: &str, offset: usize, start: Pos, report: &Report) -> Pos {
     let byte_offset = text.char_indices().nth(offset).map_or(text.len(), |(byte_offset, _)| byte_offset);
     let (before, rest) = text.split_at(byte_offset);
-    // The search uses the whole expression, or the first word of the expression if its closing brace is
-    // missing.
-    let end =
-        rest.find(['}', '\n']).map_or(rest.len(), |end| end + usize::from(rest[end..].starts_with('}')));
-    let needle = match &rest[..end] {
-        closed if closed.ends_with('}') => closed,
-        open => open.split_whitespace().next().unwrap_or(open),
+    let line = rest.split('\n').next().unwrap_or(rest);
+    let needle = match line.find('}') {
+        // The whole expression: `${A!}` of `${A!} b`.
+        Some(brace) => &line[..=brace],
+        // The closing brace is missing, so only the first word: `${A` of `${A b`.
+        None => line.split_whitespace().next().unwrap_or(line),
     };
     // Equal expressions before the error are skipped.
     report.locate(start, needle, before.matches(needle).count()).unwrap_or(start)
 }
 
-/// Finds a variable in the syntax of Makefiles, which a shell would run as a command.
+/// Returns the name of the first variable in the syntax of Makefiles, `$(NAME)`, which a shell would run as a
+/// command.
 fn find_make_variable(text: &str) -> Option<&str> {
     text.match_indices("$(").find_map(|(at, _)| {
         let (name, _) = text[at + 2..].split_once(')')?;
@@ -100,7 +108,8 @@ fn find_make_variable(text: &str) -> Option<&str> {
 }
 
 /// Replaces the variables in a string. Calls `unset` for each variable that has no value and is replaced by
-/// an empty string.
+/// an empty string. Fails for a malformed expression, for a required variable without a value, and for a
+/// password hash that would be damaged by the replacement.
 pub(crate) fn substitute(
     text: &str,
     variables: &Variables,
@@ -147,7 +156,11 @@ fn match_braces(chars: &[char]) -> BTreeMap<usize, usize> {
     for (at, c) in chars.iter().enumerate() {
         match c {
             '{' => open.push(at),
-            '}' => closing.extend(open.pop().map(|start| (start, at))),
+            '}' => {
+                if let Some(start) = open.pop() {
+                    closing.insert(start, at);
+                }
+            }
             _ => {}
         }
     }
@@ -174,8 +187,10 @@ struct Interpolator<'a> {
     chars: &'a [char],
     /// Position of the `}` of each `{`.
     closing_braces: BTreeMap<usize, usize>,
+    /// Index in `chars` of the next character to read.
     at: usize,
     variables: &'a Variables,
+    /// Called with the name of each variable that is used but has no value.
     unset: &'a mut dyn FnMut(&str),
     /// Position of the first variable without braces that has no value. It can be a part of a password hash,
     /// such as `$abc` in `$2y$10$abc`.
@@ -243,7 +258,17 @@ impl Interpolator<'_> {
         }
     }
 
-    /// Reads `NAME}`, or `NAME`, an operator, a word and `}`.
+    /// Reads the rest of an expression after `${`. `start` is the position of the dollar sign.
+    ///
+    /// ```text
+    /// expression    A has a value    A has no value
+    /// ${A}          the value        empty, with a warning
+    /// ${A-word}     the value        word
+    /// ${A?word}     the value        error that shows word
+    /// ${A+word}     word             empty
+    /// ```
+    ///
+    /// With a colon before the operator, an empty value is treated as no value.
     fn read_braced_expression(
         &mut self,
         start: usize,
@@ -258,9 +283,12 @@ impl Interpolator<'_> {
         if self.skip_character('}') {
             return Ok(self.value_or_empty(&name, is_used));
         }
-        let must_have_text = self.skip_character(':');
+        let treats_empty_as_unset = self.skip_character(':');
         let operator = self.chars.get(self.at).copied();
-        let value = self.variables.get(&name).filter(|value| !(must_have_text && value.is_empty())).cloned();
+        let value = match self.variables.get(&name) {
+            Some(value) if treats_empty_as_unset && value.is_empty() => None,
+            value => value.cloned(),
+        };
         let Some(operator @ ('-' | '?' | '+')) = operator else {
             return Err(if operator.is_none() {
                 create_unclosed_error(start)
@@ -273,8 +301,9 @@ impl Interpolator<'_> {
         // `+` uses its word if the variable has a value. `-` and `?` use their word if it has none.
         let needs_word = if operator == '+' { value.is_some() } else { value.is_none() };
         let is_word_used = is_used && needs_word;
-        // `start` is the position of the dollar sign.
-        let end = self.closing_braces.get(&(start + 1)).map_or(TextEnd::NextBrace, |at| TextEnd::Brace(*at));
+        let opening_brace = start + 1;
+        let end =
+            self.closing_braces.get(&opening_brace).map_or(TextEnd::NextBrace, |at| TextEnd::Brace(*at));
         let word = self.read_text(end, is_word_used, depth + 1)?;
         if !self.skip_character('}') {
             return Err(create_unclosed_error(start));
@@ -312,6 +341,7 @@ impl Interpolator<'_> {
         self.chars[start..self.at].iter().collect()
     }
 
+    /// Consumes the next character if it is `c`, and returns whether it was.
     fn skip_character(&mut self, c: char) -> bool {
         let found = self.chars.get(self.at) == Some(&c);
         self.at += usize::from(found);

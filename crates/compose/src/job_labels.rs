@@ -12,7 +12,8 @@ use wharf_cluster::timetable::{ScheduleError, Timetable};
 /// Prefixes with which an expression can name its time zone.
 const ZONE_PREFIXES: [&str; 2] = ["CRON_TZ=", "TZ="];
 
-/// Returns the schedule of an expression that may begin with its time zone. The schedule may be invalid.
+/// Splits a text such as `CRON_TZ=Europe/Berlin 30 2 * * *` into its optional time zone and its cron
+/// expression. Neither is validated.
 pub(crate) fn split_time_zone(text: &str) -> Schedule {
     let prefixed = ZONE_PREFIXES.iter().find_map(|prefix| text.trim().strip_prefix(prefix)?.split_once(' '));
     let (zone, expression) = prefixed.unwrap_or(("", text));
@@ -32,6 +33,7 @@ pub(crate) fn describe_error(schedule: &Schedule, error: &ScheduleError) -> (Str
     }
 }
 
+/// Parses and validates `text`, the value of `label`.
 fn parse_schedule(label: &str, text: &str) -> Result<Schedule, LabelProblem> {
     let schedule = split_time_zone(text);
     let Err(error) = Timetable::parse(&schedule) else { return Ok(schedule) };
@@ -51,7 +53,7 @@ fn warn_about_utc(label: &str, schedule: &Schedule, program: &str) -> Option<Lab
     })
 }
 
-/// Returns whether a value is one that programs in Go take for true.
+/// Returns whether a value is true for Go's `strconv.ParseBool`. swarm-cronjob and ofelia are written in Go.
 fn is_true(value: Option<&str>) -> bool {
     matches!(value, Some("1" | "t" | "T" | "true" | "True" | "TRUE"))
 }

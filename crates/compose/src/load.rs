@@ -16,6 +16,9 @@ use crate::project_name::{NAME_VARIABLE, find_project_name};
 use crate::report::Pos;
 use crate::session::{ComposeDocument, MissingFile, Session};
 
+/// Path of standard input.
+const STDIN: &str = "-";
+
 /// Source of files.
 pub trait FileSource {
     /// Returns the content of a file. Paths are absolute, except for `-` if the caller gave it.
@@ -93,8 +96,8 @@ pub struct Loaded {
     /// Names of the services that are done when their program ends with code 0, because the files were
     /// written for Docker Compose and set no restart policy.
     pub completing_services: Vec<String>,
-    /// Absolute sources of the bind mounts that the files name by a relative path, each with whether a mount
-    /// of it says that it is writable (`:rw`).
+    /// Absolute sources of the bind mounts that the files name by a relative path. The value is true if any
+    /// mount of the source is explicitly writable (`:rw`).
     pub relative_mounts: BTreeMap<String, bool>,
     /// Diagnostics with [`Severity::Warning`](crate::Severity::Warning).
     pub warnings: Vec<Diagnostic>,
@@ -118,6 +121,8 @@ pub fn load(input: &LoadInput, files: &dyn FileSource) -> Result<Loaded, Diagnos
     }
 }
 
+/// Runs the steps of a load in order. Errors are added to the session's report, so the caller must check the
+/// report also if a project is returned.
 fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedProject> {
     if input.files.is_empty() {
         session.report.error_hint(Pos::UNKNOWN, "no Compose file was given", "give one with -f");
@@ -131,19 +136,14 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     let documents: Vec<ComposeDocument> = documents.into_iter().collect::<Option<Vec<_>>>()?.concat();
     let project_dir = input.find_project_dir();
     let mut variables = read_variables(session, input, &project_dir);
-    // The loader needs the values of the `COMPOSE_*` settings now, so they must not be encrypted.
-    let is_setting =
-        |name: &str| name.starts_with("COMPOSE_") && (name != NAME_VARIABLE || input.project_name.is_none());
-    for (name, value) in variables.iter().filter(|(name, _)| is_setting(name)) {
-        session.encrypted.reject_mark(value, Pos::UNKNOWN, name, &mut session.report);
-    }
+    reject_encrypted_settings(session, input, &variables);
     let name = find_project_name(input, &documents, &project_dir, &variables, &mut session.report);
     variables.insert(NAME_VARIABLE.to_owned(), name.clone());
     let settings = ProjectSettings { dir: &project_dir, variables: &variables, included_by: &[] };
     let mut root = load_files(session, documents, &settings);
     merge::remove_reset_values(&mut root);
-    // A mark stands for an encrypted value (see `encrypted`). Check again after the merge, because extended
-    // files and entries without a value can have added marks.
+    // An encrypted value can stay secret only in `environment` and in the `content` of secrets. Check this
+    // again after the merge, because extended files and entries without a value can have added such values.
     session.encrypted.reject_visible_marks(&mut root, &mut session.report);
     crate::encrypted::reject_ciphertext_in_services(&root, &mut session.report);
     // A reference such as `network_mode: container:NAME` becomes one to the service with this
@@ -154,8 +154,19 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     Some(parse::parse_project(session, &root, name, &variables, &profiles))
 }
 
-/// Path of standard input.
-const STDIN: &str = "-";
+/// Reports the `COMPOSE_*` variables that are encrypted, because the loader needs their values and has no
+/// key.
+///
+/// Instead of its value, such a variable contains a mark like `<encrypted:NAME>` (see `encrypted.rs`).
+fn reject_encrypted_settings(session: &mut Session<'_>, input: &LoadInput, variables: &Variables) {
+    for (name, value) in variables {
+        // The variable with the project's name is not read if the caller has given a name.
+        let is_overridden = name == NAME_VARIABLE && input.project_name.is_some();
+        if name.starts_with("COMPOSE_") && !is_overridden {
+            session.encrypted.reject_mark(value, Pos::UNKNOWN, name, &mut session.report);
+        }
+    }
+}
 
 /// Returns the environment and the variables of env files; the environment has precedence.
 fn read_variables(session: &mut Session<'_>, input: &LoadInput, project_dir: &Path) -> Variables {

@@ -54,7 +54,7 @@ const LOKI_OPTIONS: [&str; 10] = [
 /// Options for the local copy that Docker keeps of logs that it sends elsewhere. Docker accepts them for
 /// every driver.
 const CACHE_OPTIONS: [&str; 4] = ["cache-compress", "cache-disabled", "cache-max-file", "cache-max-size"];
-/// Placeholders that nodes replace in a tag, besides `index .ContainerLabels "NAME"`.
+/// Placeholders that nodes replace in the option `tag`, besides `index .ContainerLabels "NAME"`.
 const PLACEHOLDERS: [&str; 13] = [
     ".ID",
     ".FullID",
@@ -145,7 +145,7 @@ pub fn normalise_value(name: &str, value: &str) -> Result<String, Problem> {
         }
     };
     match name {
-        // As in Docker, an empty value selects the default.
+        // As in Docker, an empty value selects the default. Only `max-buffer-size` must always be a size.
         _ if value.is_empty() && name != "max-buffer-size" => Ok(String::new()),
         "mode" => choose(&["blocking", "non-blocking"]),
         "syslog-format" => choose(&["rfc3164", "rfc5424", "rfc5424micro"]),
@@ -156,17 +156,20 @@ pub fn normalise_value(name: &str, value: &str) -> Result<String, Problem> {
         "max-buffer-size" => parse_bytes(value)
             .map(|bytes| bytes.to_string())
             .map_err(|_| Problem::new(format!("{value:?} is not a size"), "write a size such as 4m")),
-        "env-regex" | "labels-regex" => match regex::Regex::new(value) {
-    Ok(_) => Ok(value.to_owned()),
-    Err(_) => {
-        let hint = "write an expression such as ^com\\.example\\.";
-        Err(Problem::new(format!("{value:?} is not a valid regular expression"), hint))
-    }
-},
+        "env-regex" | "labels-regex" => check_regex(value),
         _ => Ok(value.to_owned()),
     }
 }
 
+fn check_regex(value: &str) -> Result<String, Problem> {
+    if regex::Regex::new(value).is_err() {
+        let hint = "write an expression such as ^com\\.example\\.";
+        return Err(Problem::new(format!("{value:?} is not a valid regular expression"), hint));
+    }
+    Ok(value.to_owned())
+}
+
+/// Checks an address and adds the default port: `udp://logs` becomes `udp://logs:514`.
 fn normalise_syslog_address(text: &str) -> Option<String> {
     let (protocol, address) = text.split_once("://")?;
     match protocol {
@@ -181,7 +184,8 @@ fn normalise_syslog_address(text: &str) -> Option<String> {
     }
 }
 
-/// Returns the first placeholder in a tag that nodes do not replace.
+/// Describes the first placeholder that nodes do not replace in the value of the option `tag`, such as
+/// `{{.Foo}}` in `{{.Name}}-{{.Foo}}`.
 #[must_use]
 pub fn find_unknown_placeholder(tag: &str) -> Option<Problem> {
     let mut placeholders =

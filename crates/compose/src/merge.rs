@@ -1,5 +1,8 @@
-//! Merges two trees by the rules of Compose, which each key defines separately. Before the merge, short forms
-//! have been converted to long forms, and lists of `KEY=VALUE` to mappings.
+//! Merges two trees by the rules of Compose. The schema (`schema/tables.rs`) assigns a rule, a [`Merge`], to
+//! each key. Before the merge, short forms have been converted to long forms, and lists of `KEY=VALUE` to
+//! mappings.
+//!
+//! `base` is always the earlier value, and `over` the later value, which has precedence.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +30,11 @@ pub(crate) fn remove_reset_values(map: &mut Map) {
 fn remove_reset_values_below(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => remove_reset_values(map),
-        Value::List(items) => items.iter_mut().for_each(remove_reset_values_below),
+        Value::List(items) => {
+            for item in items {
+                remove_reset_values_below(item);
+            }
+        }
         Value::Null | Value::Scalar(_) => {}
     }
 }
@@ -51,6 +58,7 @@ fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
     let pos = over.pos;
     let value = match (base.value, over.value) {
         (Value::Map(base), Value::Map(over)) => {
+            // Log options belong to a driver, so the earlier options are dropped if the driver changes.
             if rule == Merge::Logging && have_different_drivers(&base, &over) {
                 Value::Map(over)
             } else {
@@ -68,9 +76,7 @@ fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
 fn merge_maps(base: Map, over: Map, kind: Kind) -> Map {
     match kind {
         Kind::Object(shape) => merge_objects(base, over, Some(shape)),
-        Kind::Named(shape) => {
-            merge_each(base, over, |base, over| merge(base, over, Kind::Object(shape), Merge::Deep))
-        }
+        Kind::Named(shape) => merge_named_objects(base, over, shape),
         Kind::Value | Kind::Free | Kind::List(_) => merge_objects(base, over, None),
     }
 }
@@ -81,27 +87,28 @@ fn merge_objects(base: Map, over: Map, shape: Option<&'static Shape>) -> Map {
     for (name, entry) in over {
         let key = shape.and_then(|shape| shape.key(&name));
         let (kind, rule) = key.map_or((Kind::Value, Merge::Replace), |key| (key.kind, key.merge));
-        merge_entry(&mut merged, name, entry, |base, over| merge(base, over, kind, rule));
+        merge_entry(&mut merged, name, entry, kind, rule);
     }
     merged
 }
 
-/// Merges two mappings by name, and the values of equal names with `merge`.
-fn merge_each(base: Map, over: Map, merge: impl Fn(Node, Node) -> Node) -> Map {
+/// Merges two mappings whose keys the user chooses, such as `services`. Each value has the keys of `shape`.
+fn merge_named_objects(base: Map, over: Map, shape: &'static Shape) -> Map {
     let mut merged = base;
     for (name, entry) in over {
-        merge_entry(&mut merged, name, entry, &merge);
+        merge_entry(&mut merged, name, entry, Kind::Object(shape), Merge::Deep);
     }
     merged
 }
 
-fn merge_entry(merged: &mut Map, name: String, mut entry: Entry, merge: impl FnOnce(Node, Node) -> Node) {
+/// Adds `entry` to `merged`, or merges it over the entry with the same name.
+fn merge_entry(merged: &mut Map, name: String, mut entry: Entry, kind: Kind, rule: Merge) {
     match merged.get_mut(&name) {
-        Some(slot) => {
+        Some(existing) => {
             // The null is only a placeholder until the values are merged.
-            let base = std::mem::replace(&mut slot.value, Node::new(entry.key_pos, Value::Null));
-            entry.value = merge(base, entry.value);
-            *slot = entry;
+            let base = std::mem::replace(&mut existing.value, Node::new(entry.key_pos, Value::Null));
+            entry.value = merge(base, entry.value, kind, rule);
+            *existing = entry;
         }
         None => {
             merged.insert(name, entry);
@@ -114,13 +121,15 @@ fn have_different_drivers(base: &Map, over: &Map) -> bool {
     matches!((driver(base), driver(over)), (Some(base), Some(over)) if base != over)
 }
 
+/// Appends `over` to `base`. Depending on `rule`, duplicates or replaced items are dropped.
 fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, rule: Merge) -> Vec<Node> {
     match rule {
         Merge::Unique => {
             let mut merged = Vec::with_capacity(base.len() + over.len());
             let mut seen = BTreeSet::new();
             for item in base.into_iter().chain(over) {
-                if item.as_text().is_none_or(|text| seen.insert(text.to_owned())) {
+                let is_duplicate = item.as_text().is_some_and(|text| !seen.insert(text.to_owned()));
+                if !is_duplicate {
                     merged.push(item);
                 }
             }

@@ -66,7 +66,7 @@ pub struct Volume {
     pub backup: Option<BackupPolicy>,
     /// Settings for a copy on a second node.
     pub standby: Option<wharf_cluster::model::StandbyPolicy>,
-    /// Settings for a CSI driver (`x-cluster-spec`). Their secrets are named in the same way.
+    /// Settings for a CSI driver (`x-cluster-spec`). Their secrets are named by their keys in the project.
     pub csi: Option<CsiSpec>,
 }
 

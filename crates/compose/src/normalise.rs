@@ -1,4 +1,9 @@
-//! Expands the short forms of services, so that later steps have to handle only one form.
+//! Expands the short forms of services and of top-level declarations, so that later steps have to handle only
+//! one form. It also makes relative paths absolute, because after the merge it is unknown from which file a
+//! path came.
+//!
+//! A value of an unexpected type is usually left as it is, and `parse` reports it later. A parameter `path`
+//! is the key of a value for messages, such as `services.web.build`, and not a path of a file.
 
 mod devices;
 mod hosts;
@@ -26,8 +31,8 @@ pub(crate) struct FileSettings<'a> {
     pub(crate) variables: &'a Variables,
 }
 
-/// Expands the short forms of a service. `path` is the key of the service, such as `services.web`, for
-/// messages. `budget` limits the size of the result, because a short range can stand for thousands of ports.
+/// Expands the short forms of a service. `budget` limits the size of the result, because a short range can
+/// stand for thousands of ports.
 pub(crate) fn expand_service(
     node: &mut Node,
     path: &str,
@@ -56,6 +61,7 @@ pub(crate) fn expand_service(
     if let Some(entry) = map.get_mut("extends")
         && let Value::Scalar(_) = entry.value.value
     {
+        // `extends: base` becomes `extends: {service: base}`.
         let name = entry.value.clone();
         entry.value = Node::object(name.pos, [("service", name)]);
     }
@@ -126,7 +132,8 @@ pub(crate) fn expand_declaration(
     }
 }
 
-/// Makes the device path of a bind-mounted volume absolute.
+/// Makes the option `device` of a volume absolute if it is a directory, as in `driver_opts: {o: bind, device:
+/// ./data}`.
 fn resolve_bind_device(options: &mut Map, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     let option = |key: &str| options.get(key).and_then(|entry| entry.value.as_text()).unwrap_or_default();
     if !option("o").split(',').any(|flag| matches!(flag.trim(), "bind" | "rbind")) {
@@ -137,7 +144,7 @@ fn resolve_bind_device(options: &mut Map, path: &str, settings: &FileSettings<'_
     }
 }
 
-/// Converts names in a list of secrets or configs to mappings.
+/// Converts each name in a list of secrets or configs to `{source: NAME}`.
 fn expand_file_references(node: &mut Node) {
     let Value::List(items) = &mut node.value else { return };
     for item in items {
@@ -201,7 +208,8 @@ fn get_nested_value<'a>(map: &'a mut Map, outer: &str, key: &str) -> Option<&'a 
 /// Sets environment entries without a value to the value in `variables`. Entries that `variables` does not
 /// have stay null.
 fn inherit_variables(environment: &mut Node, variables: &Variables) {
-    for (name, entry) in environment.as_map_mut().into_iter().flatten() {
+    let Some(entries) = environment.as_map_mut() else { return };
+    for (name, entry) in entries {
         if entry.value.is_null()
             && let Some(value) = variables.get(name)
         {
@@ -237,10 +245,12 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
     {
         make_absolute(&mut context.value, &join_path(path, "context"), settings, report);
     }
-    let contexts = map.get_mut("additional_contexts").and_then(|entry| entry.value.as_map_mut());
-    for (name, context) in contexts.into_iter().flatten() {
-        let directory = |text| matches!(parse_context(text), Some(BuildContext::Directory(_)));
-        if context.value.as_text().is_some_and(directory) {
+    let Some(contexts) = map.get_mut("additional_contexts").and_then(|entry| entry.value.as_map_mut()) else {
+        return;
+    };
+    for (name, context) in contexts {
+        let is_directory = |text| matches!(parse_context(text), Some(BuildContext::Directory(_)));
+        if context.value.as_text().is_some_and(is_directory) {
             make_absolute(
                 &mut context.value,
                 &format!("{path}.additional_contexts.{name}"),
@@ -251,7 +261,7 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
     }
 }
 
-/// Converts `gpus: all` to a list.
+/// Converts `gpus: all` to `gpus: [{count: all}]`.
 fn expand_gpus(node: &mut Node) {
     if let Value::Scalar(_) = node.value {
         let request = Node::object(node.pos, [("count", node.clone())]);
@@ -267,7 +277,7 @@ fn wrap_in_list(node: &mut Node) {
     {
         let tag = node.tag;
         let pos = node.pos;
-        // A merge tag applies to the whole value, so the list gets it.
+        // A tag such as `!override` applies to the whole value, so it moves from the item to the list.
         let item = Node { tag: MergeTag::None, ..node.clone() };
         *node = Node { tag, ..Node::new(pos, Value::List(vec![item])) };
     }
@@ -288,7 +298,8 @@ fn expand_env_files(node: &mut Node, path: &str, settings: &FileSettings<'_>, re
     }
 }
 
-/// Makes the paths of seccomp profiles absolute.
+/// Makes the paths of seccomp profiles in `security_opt` absolute: `seccomp:./a.json` becomes
+/// `seccomp=/project/a.json`.
 fn resolve_seccomp_profiles(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     let Value::List(items) = &mut node.value else { return };
     for item in items {
@@ -304,7 +315,8 @@ fn resolve_seccomp_profiles(node: &mut Node, path: &str, settings: &FileSettings
     }
 }
 
-/// Makes a path of this machine absolute.
+/// Makes the file path in `node` absolute. A relative path starts at the directory in `settings`, and `~` is
+/// the user's home directory.
 fn make_absolute(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     let Some(text) = node.as_text() else { return };
     let home = settings.variables.get("HOME").map(String::as_str);

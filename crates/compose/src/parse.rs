@@ -92,6 +92,7 @@ pub(crate) fn parse_project(
         networks: networks::parse_networks(session, &root, &name),
     };
     let mut services = IndexMap::new();
+    // The services as they are written, including those of inactive profiles.
     let mut definitions = parse_named_entries(session, &root, "services");
     let provided_services = remove_provided_services(&mut definitions, &mut session.report);
     let mut disabled_services = BTreeSet::new();
@@ -111,20 +112,22 @@ pub(crate) fn parse_project(
             services.insert((*key).to_owned(), service);
         }
     }
-    let known: BTreeSet<&str> = definitions.iter().map(|(key, _)| *key).collect();
-    dependencies::check_dependencies(session, &definitions, |name| {
-        provided_services.contains(name) || (known.contains(name) && !disabled_services.contains(name))
+    let defined_services: BTreeSet<&str> = definitions.iter().map(|(key, _)| *key).collect();
+    dependencies::check_dependencies(session, &definitions, |service| {
+        let is_enabled = defined_services.contains(service) && !disabled_services.contains(service);
+        is_enabled || provided_services.contains(service)
     });
+    // These steps look at several services at once, so they run when all services are parsed.
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
     links::add_aliases(&mut services, &definitions, &mut session.report);
     let completing_services = completion::add_restart_policies(&mut services, &definitions);
     volumes_from::add_mounts(&mut services, &mut declared.volumes, &definitions, &name, &mut session.report);
-    // The name is known already. This only reports one that is not a string.
-    if let Some(name) = root.field("name") {
-        name.parse_text(&mut session.report);
+    // The caller has already determined the project's name. This only reports a `name` that is not a string.
+    if let Some(name_field) = root.field("name") {
+        name_field.parse_text(&mut session.report);
     }
     let has_services = root.field("services").is_some_and(|services| !services.is_empty_mapping());
-    // An invalid service may already be missing in the tree.
+    // An earlier error may have removed the only service from the tree. Then this message would mislead.
     if !has_services && !session.report.has_errors() {
         session.report.error(root.pos(), "the project has no services");
     }
@@ -136,7 +139,8 @@ pub(crate) fn parse_project(
     ParsedProject { project, completing_services }
 }
 
-/// Removes services with a `provider`, and returns their names.
+/// Removes services with a `provider`, and returns their names. Docker Compose starts no container for such a
+/// service, but calls an external program that creates a resource.
 fn remove_provided_services<'a>(
     definitions: &mut Vec<(&'a str, Field<'_>)>,
     report: &mut Report,

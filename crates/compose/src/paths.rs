@@ -18,8 +18,8 @@ pub(crate) fn resolve_path(base: &Path, path: &Path) -> PathBuf {
     result
 }
 
-/// Resolves a path on the node. `~` is the home directory, and other relative paths start at `base`. Returns
-/// the reason if the path cannot be resolved.
+/// Resolves a path that a Compose file names outside of containers. `~` is the home directory, and other
+/// relative paths start at `base`. Returns the reason if the path cannot be resolved.
 pub(crate) fn resolve_host_path(base: &Path, text: &str, home: Option<&str>) -> Result<String, &'static str> {
     let path = match text.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {

@@ -67,7 +67,9 @@ impl Mapping {
     pub(crate) fn with(mut self, key: &str, value: &(impl Print + ?Sized)) -> Self {
         match value.print() {
             Value::Null => {}
-            value => drop(self.0.insert(key.to_owned(), value)),
+            value => {
+                self.0.insert(key.to_owned(), value);
+            }
         }
         self
     }
@@ -85,7 +87,7 @@ impl Mapping {
     /// Adds a key whose value is printed as text, such as a keyword or a size, unless the value is the
     /// default.
     pub(crate) fn with_set_text<T: Display + Default + PartialEq>(self, key: &str, value: &T) -> Self {
-        self.with_text(key, Some(value).filter(|value| **value != T::default()))
+        if *value == T::default() { self } else { self.with_text(key, Some(value)) }
     }
 
     /// Adds a key with a mapping, unless the mapping is empty.

@@ -41,8 +41,8 @@ pub(crate) fn load_files(
 /// Sets the context of builds that do not specify a context to the project directory. For included files,
 /// this is the directory of their own project.
 fn set_default_build_contexts(root: &mut Map, dir: &Path) {
-    let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
-    for service in services.into_iter().flatten().filter_map(|(_, entry)| entry.value.as_map_mut()) {
+    let Some(services) = root.get_mut("services").and_then(|entry| entry.value.as_map_mut()) else { return };
+    for service in services.values_mut().filter_map(|entry| entry.value.as_map_mut()) {
         let Some(build) = service.get_mut("build") else { continue };
         let pos = build.key_pos;
         let Some(build) = build.value.as_map_mut() else { continue };
@@ -71,6 +71,7 @@ fn reject_version_1(root: &mut Map, report: &mut Report) {
         format!("{name:?} is at the top level, as in version 1 of Compose files"),
         "write services: before the services, and indent them",
     );
+    // Otherwise each service would also be reported as an unknown key.
     root.retain(|_, entry| !is_service(entry));
 }
 
@@ -98,7 +99,9 @@ fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSett
     interpolate(&mut node, settings.variables, report, budget);
     let file_settings = FileSettings { dir: settings.dir, variables: settings.variables };
     let Some(root) = node.as_map_mut() else { return Map::new() };
-    // Report misplaced marks of encrypted values now. Later steps would only say that the value is invalid.
+    // Interpolation has inserted a mark such as `<encrypted:NAME>` for each encrypted variable. Report the
+    // marks in places that cannot keep a secret now, because later steps would only say that the value is
+    // invalid.
     encrypted.reject_visible_marks(root, report);
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for (name, entry) in services.into_iter().flatten() {

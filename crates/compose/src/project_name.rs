@@ -16,7 +16,13 @@ const MAX_NAME_LENGTH: usize = 63;
 const NAME_RULE: &str =
     "project names consist of up to 63 lower-case letters, digits, - and _, and start with a letter or digit";
 
-/// Finds the project's name. An invalid name is reported, but returned anyway.
+/// Finds the project's name. The first of these that is set is used:
+///
+/// 1. the name in `input`, or else the variable `COMPOSE_PROJECT_NAME`;
+/// 2. the key `name` of the last file that has one;
+/// 3. the name of the project directory.
+///
+/// An invalid name is reported, but returned anyway.
 pub(crate) fn find_project_name(
     input: &LoadInput,
     files: &[ComposeDocument],
@@ -30,7 +36,7 @@ pub(crate) fn find_project_name(
     }
     for file in files.iter().rev() {
         let Some(entry) = file.root.get("name") else { continue };
-        // Errors are reported when the whole file is interpolated.
+        // Errors and unset variables are ignored here. They are reported when the whole file is interpolated.
         let text = entry.value.as_text().and_then(|text| substitute(text, variables, &mut |_| ()).ok());
         if let Some(name) = text.filter(|name| !name.is_empty()) {
             let normalised = normalise_name(&name);

@@ -48,7 +48,8 @@ pub(crate) struct Report {
     sources: Vec<SourceFile>,
     errors: Vec<Finding>,
     warnings: Vec<Finding>,
-    /// Indexes of warnings by message and hint.
+    /// For the message and hint of each warning of `warn_about`, its index in `warnings`. Further subjects
+    /// with the same message and hint are added to that warning.
     groups: BTreeMap<(String, Option<String>), usize>,
     /// Positions and messages that were already reported.
     seen: BTreeSet<(Pos, String)>,
@@ -117,8 +118,8 @@ impl Report {
         if !self.is_new(pos, &full_message) {
             return;
         }
-        let kind = (message.to_owned(), hint.clone());
-        if let Some(group) = self.groups.get(&kind).and_then(|index| self.warnings.get_mut(*index)) {
+        let group_key = (message.to_owned(), hint.clone());
+        if let Some(group) = self.groups.get(&group_key).and_then(|index| self.warnings.get_mut(*index)) {
             if group.other_subjects.len() < MAX_SUBJECTS {
                 group.other_subjects.push(subject);
             } else {
@@ -126,8 +127,9 @@ impl Report {
             }
             return;
         }
+        // Beyond the limit, `add_warning` does not store the warning, so there is no index to record.
         if self.warnings.len() < MAX_FINDINGS {
-            self.groups.insert(kind, self.warnings.len());
+            self.groups.insert(group_key, self.warnings.len());
         }
         self.add_warning(pos, sanitise(&full_message), hint);
     }
@@ -146,7 +148,7 @@ impl Report {
         self.suppressed.insert(pos);
     }
 
-    /// Returns whether the largest number of errors is reached.
+    /// Returns whether the limit of errors is exceeded, so that further errors are dropped.
     pub(crate) fn has_too_many_errors(&self) -> bool {
         self.overflowed
     }
@@ -164,6 +166,7 @@ impl Report {
     pub(crate) fn locate(&self, from: Pos, needle: &str, skipped: usize) -> Option<Pos> {
         let source = self.sources.get(from.file?.0 as usize)?;
         let lines = source.text.lines().enumerate().skip(from.line.checked_sub(1)?).take(MAX_SEARCHED_LINES);
+        // Line and column of each match, both counted from 1.
         let found = lines.flat_map(|(index, line)| {
             line.match_indices(needle).map(move |(at, _)| (index + 1, line[..at].chars().count() + 1))
         });
@@ -171,7 +174,8 @@ impl Report {
         Some(Pos { line, column, ..from })
     }
 
-    /// Returns whether the message has not been reported and is not suppressed.
+    /// Records a message, and returns whether it should be reported: it is neither a repetition nor
+    /// suppressed.
     fn is_new(&mut self, pos: Pos, message: &str) -> bool {
         // The content of an anchor is checked for every alias, but always has the same position.
         !self.suppressed.contains(&pos) && self.seen.insert((pos, message.to_owned()))
@@ -204,23 +208,24 @@ impl Report {
 
     /// Returns all errors and warnings, sorted by file and line.
     pub(crate) fn finish(self) -> Diagnostics {
-        let Report { mut errors, warnings, sources, .. } = self;
-        errors.extend(warnings);
+        let Report { errors: mut findings, warnings, sources, .. } = self;
+        findings.extend(warnings);
         // Messages without a position, such as an unreadable file, come first.
-        errors.sort_by_key(|finding| finding.pos);
-        let diagnostics = errors
+        findings.sort_by_key(|finding| finding.pos);
+        let diagnostics = findings
             .into_iter()
             .map(|finding| {
                 let source = finding.pos.file.and_then(|file| sources.get(file.0 as usize));
-                let line = finding.pos.line.checked_sub(1);
+                // Line 0 means the whole file, which has no source line.
+                let line_index = finding.pos.line.checked_sub(1);
                 Diagnostic {
                     severity: finding.severity,
                     file: source.map(|source| source.name.clone()).unwrap_or_default(),
                     line: finding.pos.line,
                     column: finding.pos.column,
                     source_line: source
-                        .zip(line)
-                        .and_then(|(source, line)| source.text.lines().nth(line))
+                        .zip(line_index)
+                        .and_then(|(source, index)| source.text.lines().nth(index))
                         .filter(|line| line.len() <= MAX_LINE_BYTES)
                         .map(str::to_owned),
                     message: finding.full_message(),

@@ -88,8 +88,10 @@ pub(crate) const fn key(name: &'static str, kind: Kind, merge: Merge) -> Key {
     Key { name, kind, merge }
 }
 
-/// Merges two lists of keys that are in alphabetical order.
+/// Merges two lists of keys that are in alphabetical order, at compile time. `N` must be the sum of their
+/// lengths.
 const fn merge_keys<'a, const N: usize>(mut left: &'a [Key], mut right: &'a [Key]) -> [Key; N] {
+    // `left[0]` only initialises the array. The loop overwrites every element.
     let mut merged = [left[0]; N];
     let mut index = 0;
     while index < N {
@@ -97,6 +99,7 @@ const fn merge_keys<'a, const N: usize>(mut left: &'a [Key], mut right: &'a [Key
             || (!left.is_empty() && precedes(left[0].name.as_bytes(), right[0].name.as_bytes()));
         let list = if is_left_next { &mut left } else { &mut right };
         merged[index] = list[0];
+        // Drops the first key. Constants cannot use `&list[1..]`.
         *list = list.split_at(1).1;
         index += 1;
     }
@@ -154,7 +157,8 @@ fn check_value(node: &mut Node, kind: Kind, path: &str, report: &mut Report) {
         Kind::Value | Kind::Free => {}
         Kind::Object(shape) => check_keys(node, shape, path, report),
         Kind::Named(shape) => {
-            for (name, entry) in node.as_map_mut().into_iter().flatten() {
+            let Some(entries) = node.as_map_mut() else { return };
+            for (name, entry) in entries {
                 check_keys(&mut entry.value, shape, &join_path(path, name), report);
             }
         }
@@ -196,7 +200,7 @@ fn report_unknown_key(name: &str, pos: Pos, shape: &'static Shape, path: &str, r
         return;
     }
     let message = format!("{}: unknown key {name:?}", display_path(path));
-    // Searching for similar keys is expensive, and the error would not be shown.
+    // Beyond the limit of errors, this one is not shown, so skip the expensive search for similar keys.
     if report.has_too_many_errors() {
         return report.error(pos, message);
     }
@@ -237,8 +241,8 @@ pub fn find_similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Opt
         .map(|(_, known)| known)
 }
 
-/// Returns the existing name that a new one was probably meant to be: they differ by one typing error. Names
-/// whose numbers differ, such as `data1` and `data2`, are different on purpose.
+/// Returns an existing name that differs from `new` by one typing error, so that `new` was probably meant to
+/// be that name. Names whose numbers differ, such as `data1` and `data2`, are different on purpose.
 #[must_use]
 pub fn find_misspelt<'a>(new: &str, existing: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let fold = |name: &str| name.to_lowercase().replace('-', "_");

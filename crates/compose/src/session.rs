@@ -36,6 +36,7 @@ pub(crate) struct Session<'a> {
     pub(crate) working_dir: PathBuf,
     pub(crate) report: Report,
     pub(crate) budget: Budget,
+    /// Env files that SOPS has encrypted, among those read so far.
     pub(crate) encrypted: EncryptedVariables,
 }
 
@@ -98,9 +99,11 @@ impl<'a> Session<'a> {
         let line_pos = |line| Pos { file: Some(file), line, column: 1 };
         let parsed = match EncryptedFile::parse(&name, text.as_bytes()) {
             Ok(None) => env_file::parse(&text, format, outer),
+            // SOPS has encrypted the file. Its values are replaced by marks such as `<encrypted:NAME>`.
             Ok(Some(encrypted)) => self.encrypted.add_file(name, encrypted, format, outer),
             Err(error) => Err(create_file_error(error)),
         };
+        // Ciphertext that remains comes from a file that was not recognised as encrypted.
         match parsed.and_then(reject_ciphertext) {
             Ok(parsed) => {
                 for (line, name) in &parsed.unset_variables {

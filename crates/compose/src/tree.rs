@@ -57,7 +57,7 @@ pub(crate) struct Scalar {
 /// Notation of a scalar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// Removed after an error that has been reported.
+    /// The text was cleared after an error in its interpolation, which has been reported.
     Invalid,
     /// Without quotes: can be a number or a boolean.
     Plain,

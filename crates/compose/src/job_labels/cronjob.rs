@@ -12,7 +12,8 @@ const PREFIX: &str = "swarm.cronjob.";
 pub struct CronJob {
     /// Times of the runs.
     pub schedule: Schedule,
-    /// Number of tasks of a run. The service itself has no replicas for swarm-cronjob.
+    /// Number of tasks of a run. It comes from a label, because a service for swarm-cronjob is deployed with
+    /// zero replicas.
     pub replicas: u32,
     /// Difference from swarm-cronjob that users must know.
     pub warning: Option<LabelProblem>,

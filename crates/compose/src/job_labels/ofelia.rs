@@ -40,7 +40,7 @@ pub struct OfeliaJobs {
     pub jobs: BTreeMap<String, ServiceSpec>,
     /// Jobs that Wharf does not run, and differences from ofelia.
     pub warnings: Vec<LabelProblem>,
-    /// Beginnings of the names of the labels that `jobs` come from.
+    /// Label prefix of each job in `jobs`, such as `ofelia.job-exec.cleanup.`.
     prefixes: Vec<String>,
 }
 
@@ -55,7 +55,8 @@ impl OfeliaJobs {
 struct JobLabels<'a> {
     kind: &'a str,
     name: &'a str,
-    /// Names and values of the labels that were not read yet, by their setting in lower case.
+    /// Names and values of the labels that were not read yet, by their setting in lower case. A label that is
+    /// still here when its job is complete causes a warning.
     unread: BTreeMap<String, (&'a str, &'a str)>,
 }
 
@@ -64,7 +65,7 @@ impl<'a> JobLabels<'a> {
         format!("ofelia.{}.{}.", self.kind, self.name)
     }
 
-    /// Returns the name and the value of the label with a setting.
+    /// Returns the name and the value of the label for `setting`, and marks the label as read.
     fn take(&mut self, setting: &str) -> Option<(&'a str, &'a str)> {
         self.unread.remove(setting)
     }
@@ -88,7 +89,8 @@ pub fn parse(service: LabelledService<'_>) -> OfeliaJobs {
         return found;
     }
     for mut labels in group_by_job(service.labels) {
-        // Only on ofelia's own container, a command can name another container.
+        // `ofelia.service` marks ofelia's own container. On any other container, ofelia runs the command in
+        // the container with the labels, so the setting `container` is discarded.
         if labels.kind == "job-exec" && !is_true(find("ofelia.service")) {
             labels.take("container");
         }
@@ -100,8 +102,9 @@ pub fn parse(service: LabelledService<'_>) -> OfeliaJobs {
     found
 }
 
-/// Returns the service to which Docker's name of a container or service refers, such as `web` for
-/// `shop-web-1`.
+/// Returns the service to which Docker's name of a container or service refers. In the stack `shop`, the
+/// names `web`, `shop_web` and `shop-web-1` all refer to `web`. `exists` tells whether the stack has a
+/// service.
 pub fn find_named_service(stack: &str, container: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
     let in_stack = container.strip_prefix(stack).and_then(|rest| rest.strip_prefix(['-', '_']));
     let without_number = in_stack.and_then(|rest| rest.strip_suffix('1')?.strip_suffix(['-', '_']));
@@ -142,6 +145,8 @@ fn parse_times(label: &str, text: &str) -> Result<(Schedule, Option<LabelProblem
     Ok((times, Some(LabelProblem::new(label, message, hint))))
 }
 
+/// Converts the labels of one job to a scheduled service, and adds the service and its warnings to `found`.
+/// After an error, `found` is unchanged.
 fn add_job(
     service: LabelledService<'_>,
     labels: &mut JobLabels<'_>,
@@ -166,8 +171,8 @@ fn add_job(
         let message = format!("the name {name} is taken or longer than {MAX_NAME_LENGTH} characters");
         return Err(LabelProblem::new(label, message, "rename the job"));
     }
-    // ofelia lets runs overlap by default. Waiting comes closest, because it omits no run of a job that is
-    // rarely late.
+    // ofelia lets runs overlap by default, which Wharf does not offer. `Wait` comes closest: a run that is
+    // due starts when the previous run has ended, instead of being skipped.
     let overlap = if is_true(labels.take_value("no-overlap")) { Overlap::Skip } else { Overlap::Wait };
     found.warnings.extend(ambiguity_warning);
     found.warnings.extend(warn_about_utc(label, &times, "ofelia"));

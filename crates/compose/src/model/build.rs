@@ -111,14 +111,14 @@ impl super::Project {
             .collect();
         let mut sorted = Vec::with_capacity(waiting.len());
         while !waiting.is_empty() {
-            let is_ready = |(_, build): &(&str, &Build)| {
-                let mut others = build.additional_contexts.values();
-                !others.any(|context| match context {
-                    BuildContext::Service(name) => waiting.iter().any(|(waiting, _)| waiting == name),
+            let is_waiting = |service: &str| waiting.iter().any(|(name, _)| *name == service);
+            let needs_waiting_build = |build: &Build| {
+                build.additional_contexts.values().any(|context| match context {
+                    BuildContext::Service(service) => is_waiting(service),
                     BuildContext::Directory(_) | BuildContext::Image(_) => false,
                 })
             };
-            let Some(next) = waiting.iter().position(is_ready) else {
+            let Some(next) = waiting.iter().position(|(_, build)| !needs_waiting_build(build)) else {
                 let names: Vec<&str> = waiting.iter().map(|(name, _)| *name).collect();
                 anyhow::bail!("the builds of services {} depend on each other", names.join(", "));
             };

@@ -129,8 +129,8 @@ pub struct UpdateConfig {
     pub delay: Duration,
     /// Action after a failure.
     pub failure_action: FailureAction,
-    /// Time during which a failure of a new task counts as a failed update. If it is set, the next batch
-    /// waits for it, so a missing one is not replaced by the default.
+    /// Time during which a failure of a new task counts as a failed update. The next batch waits for this
+    /// time only if the user has set it, so an absent key stays `None` and does not become the default time.
     pub monitor: Option<Duration>,
     /// Accepted proportion of failed tasks, 0 to 1.
     pub max_failure_ratio: f64,

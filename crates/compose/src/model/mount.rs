@@ -11,7 +11,8 @@ pub struct Mount {
     pub target: String,
     /// Set if the container cannot write to the mount.
     pub read_only: bool,
-    /// Value of `x-wharf-from`. Without it, the source and its files decide.
+    /// Value of `x-wharf-from`. If it is absent, the place is chosen at deployment, by the source path and
+    /// the files at that path (see docs/project-files.md).
     pub from: Option<MountFrom>,
 }
 

@@ -6,7 +6,7 @@ use crate::tree::{Node, Value};
 /// Hint for malformed short forms.
 const FORM_HINT: &str = "write path[:target][:permissions], such as /dev/ttyUSB0:/dev/serial:rw";
 
-/// Expands the short forms in a list of devices.
+/// Expands the short forms in a list of devices. Invalid items are reported and removed.
 pub(crate) fn expand_short_forms(node: &mut Node, path: &str, report: &mut Report) {
     let Value::List(items) = &mut node.value else { return };
     items.retain_mut(|item| {

@@ -7,7 +7,10 @@ use crate::tree::{Node, Value};
 /// Hint for malformed short forms.
 const FORM_HINT: &str = "write [source:]target[:options], such as ./conf:/etc/app:ro or data:/var/lib/app";
 
-/// Expands the short forms in a list of mounts, and makes the paths of bind mounts absolute.
+const WINDOWS_HINT: &str = "use a directory of the nodes, such as /srv/data, or use a volume";
+
+/// Expands the short forms in a list of mounts, and makes the paths of bind mounts absolute. Invalid short
+/// forms are reported and removed.
 pub(crate) fn expand_short_forms(
     node: &mut Node,
     path: &str,
@@ -60,8 +63,9 @@ fn resolve_bind_sources(items: &mut [Node], path: &str, settings: &FileSettings<
             text => {
                 let is_relative = text.is_some_and(|text| !text.starts_with(['/', '~']));
                 make_absolute(&mut source.value, &path, settings, report);
-                // Later steps see only absolute paths, so record which sources were written as relative
-                // paths, and whether any mount of the source is explicitly writable.
+                // Relative sources belong to the project and can be uploaded, but later steps see only
+                // absolute paths. So record which sources were relative, and whether any mount of the source
+                // is explicitly writable.
                 if is_relative && let Some(absolute) = source.value.as_text() {
                     *report.relative_mounts.entry(absolute.to_owned()).or_default() |= is_explicit_rw;
                 }
@@ -69,8 +73,6 @@ fn resolve_bind_sources(items: &mut [Node], path: &str, settings: &FileSettings<
         }
     }
 }
-
-const WINDOWS_HINT: &str = "use a directory of the nodes, such as /srv/data, or use a volume";
 
 /// Explains why an option is ignored.
 fn explain_ignored_option(option: &str) -> &'static str {
@@ -88,19 +90,25 @@ fn is_windows_path(text: &str) -> bool {
     (has_drive && matches!(chars.next(), None | Some('\\' | '/'))) || text.starts_with(r"\\")
 }
 
-/// Expands a short form. Also returns the ignored options. An error consists of a message and a hint.
-fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String, &'static str)> {
-    let parts: Vec<&str> = text.split(':').collect();
-    // In `c:/data:/data` and `c:\data:/data`, the first colon follows a drive letter. In `d:/data:ro`, `d` is
-    // a volume name.
-    let is_windows = match parts.as_slice() {
-        [drive, path, target, ..] if drive.len() == 1 => {
-            path.starts_with('\\') || (path.starts_with('/') && target.starts_with('/'))
-        }
-        [drive, path] => drive.len() == 1 && path.starts_with('\\'),
+/// Returns whether a short form has a Windows path as its source. `parts` is `text`, split at colons.
+///
+/// In `c:/data:/data` and `c:\data:/data`, the first colon follows a drive letter. In `d:/data:ro`, `d` is a
+/// volume name.
+fn has_windows_source(text: &str, parts: &[&str]) -> bool {
+    let is_drive = |part: &str| part.len() == 1 && part.starts_with(|c: char| c.is_ascii_alphabetic());
+    let has_drive = match parts {
+        [first, path, ..] if path.starts_with('\\') => is_drive(first),
+        [first, path, target, ..] if path.starts_with('/') && target.starts_with('/') => is_drive(first),
         _ => false,
     };
-    if text.starts_with(r"\\") || (is_windows && text.starts_with(|c: char| c.is_ascii_alphabetic())) {
+    has_drive || text.starts_with(r"\\")
+}
+
+/// Expands `[source:]target[:options]` to a mapping. Also returns the ignored options. An error consists of a
+/// message and a hint.
+fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String, &'static str)> {
+    let parts: Vec<&str> = text.split(':').collect();
+    if has_windows_source(text, &parts) {
         return Err((format!("{text:?} starts with a Windows path, but nodes run Linux"), WINDOWS_HINT));
     }
     let (source, target, options) = match parts.as_slice() {
@@ -124,7 +132,9 @@ fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String
     let parsed_options = Options::parse(options, is_bind);
     let constant = |value: &'static str| Node::text(pos, value);
     let mut keys = vec![("type", constant(if is_bind { "bind" } else { "volume" }))];
-    keys.extend(source.map(|source| ("source", Node::text(pos, source))));
+    if let Some(source) = source {
+        keys.push(("source", Node::text(pos, source)));
+    }
     keys.push(("target", Node::text(pos, target)));
     if let Some(read_only) = parsed_options.read_only {
         keys.push(("read_only", constant(if read_only { "true" } else { "false" })));

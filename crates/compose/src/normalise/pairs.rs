@@ -23,6 +23,7 @@ pub(crate) fn convert_pairs_to_map(node: &mut Node, path: &str, report: &mut Rep
                     map.insert(key.to_owned(), Entry { key_pos: item.pos, value });
                 }
             }
+            // A common mistake is `- KEY: VALUE`, so the hint shows the item in the right form.
             Value::Map(inner) => {
                 let message = format!("{path}: expected KEY=VALUE, found a mapping");
                 match inner.iter().next() {

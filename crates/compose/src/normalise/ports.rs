@@ -28,10 +28,13 @@ pub(crate) fn expand_short_forms(node: &mut Node, path: &str, report: &mut Repor
             continue;
         };
         match ShortPort::parse(text) {
-            Ok(short) if budget.spend(short.published.len() * PORT_COST) => {
-                long.extend(short.ports(item.pos));
+            Ok(short) => {
+                if budget.spend(short.published.len() * PORT_COST) {
+                    long.extend(short.ports(item.pos));
+                } else {
+                    report.error(item.pos, "the project is too large after expanding port ranges");
+                }
             }
-            Ok(_) => report.error(item.pos, "the project is too large after expanding port ranges"),
             Err(problem) => report.error_hint(item.pos, format!("{path}[{index}]: {problem:#}"), FORM_HINT),
         }
     }
@@ -41,34 +44,37 @@ pub(crate) fn expand_short_forms(node: &mut Node, path: &str, report: &mut Repor
 /// Parts of a short form.
 struct ShortPort<'a> {
     address: Option<&'a str>,
-    /// Published ports, one entry per target.
+    /// For each port of `target`: the published port, or the range from which a free one is chosen. `None`
+    /// means any free port.
     published: Vec<Option<PortRange>>,
     target: RangeInclusive<u16>,
     protocol: &'a str,
 }
 
 impl<'a> ShortPort<'a> {
+    /// Parses `[[address:]published:]target[/protocol]`. The text is split from the right, because an IPv6
+    /// address contains colons.
     fn parse(text: &'a str) -> Result<Self> {
-        let (rest, protocol) = match text.rsplit_once('/') {
-            Some((rest, protocol)) => (rest, protocol),
-            None => (text, "tcp"),
-        };
-        let (host_part, target) = match rest.rsplit_once(':') {
-            Some((host_part, target)) => (Some(host_part), target),
+        let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
+        let (host_part, target_text) = match rest.rsplit_once(':') {
+            Some((host_part, target_text)) => (Some(host_part), target_text),
             None => (None, rest),
         };
-        let (address, published) = match host_part.and_then(|host_part| host_part.rsplit_once(':')) {
-            Some((address, published)) => (Some(address), Some(published)),
+        let (address, published_text) = match host_part.and_then(|host_part| host_part.rsplit_once(':')) {
+            Some((address, published_text)) => (Some(address), Some(published_text)),
             None => (None, host_part),
         };
-        // The published port is empty in `127.0.0.1::80`, or if it results from a variable without a value.
-        let published = published.filter(|published| !published.is_empty());
-        let target = parse_port_range(target)?;
-        let published = published.map(parse_port_range).transpose()?;
-        let target = target.numbers();
-        let published: Vec<Option<PortRange>> = match published {
-            // The published port is one free port of the range.
-            Some(_) if target.len() == 1 => vec![published],
+        let target = parse_port_range(target_text)?.numbers();
+        let published_range = match published_text {
+            // The published port is empty in `127.0.0.1::80`, or if it results from a variable without a
+            // value.
+            None | Some("") => None,
+            Some(published_text) => Some(parse_port_range(published_text)?),
+        };
+        let published: Vec<Option<PortRange>> = match published_range {
+            // `8000-8010:80`: the published port is one free port of the range.
+            Some(range) if target.len() == 1 => vec![Some(range)],
+            // `8000-8001:80-81`: the ports are paired in order.
             Some(range) if range.numbers().len() == target.len() => {
                 range.numbers().map(|port| Some(port.into())).collect()
             }
@@ -90,8 +96,12 @@ impl<'a> ShortPort<'a> {
         let ShortPort { address, published, target, protocol } = self;
         target.zip(published).map(move |(target, published)| {
             let mut keys = vec![("target", Node::text(pos, target.to_string()))];
-            keys.extend(published.map(|published| ("published", Node::text(pos, published.to_string()))));
-            keys.extend(address.map(|address| ("host_ip", Node::text(pos, address))));
+            if let Some(published) = published {
+                keys.push(("published", Node::text(pos, published.to_string())));
+            }
+            if let Some(address) = address {
+                keys.push(("host_ip", Node::text(pos, address)));
+            }
             keys.push(("protocol", Node::text(pos, protocol)));
             Node::object(pos, keys)
         })

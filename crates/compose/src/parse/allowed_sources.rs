@@ -50,7 +50,8 @@ pub(super) fn parse_allowed_sources(
     })
 }
 
-/// Parses a mapping, which has to name exactly the published ports of the container.
+/// Parses a mapping such as `{22: 10.0.0.0/8, 80: everybody}`. Each key must be a container port or range
+/// that is published, and each published port must have a rule.
 fn parse_rules(
     field: &Field<'_>,
     mapping: &Object<'_>,
@@ -59,10 +60,7 @@ fn parse_rules(
 ) -> Vec<SourceRule> {
     let mut rules = Vec::new();
     for (key, _, value) in mapping.entries() {
-        let is_published =
-            |targets: &PortRange| ports.iter().any(|port| targets.numbers().contains(&port.target));
-        let targets = parse_port_range(key).ok().filter(|targets| targets.first > 0);
-        let Some(targets) = targets.filter(|targets| ports.is_empty() || is_published(targets)) else {
+        let Some(targets) = parse_published_targets(key, ports) else {
             let hint = "name the port of the container, without a protocol: 22 for \"2222:22/tcp\"";
             value.error_hint(report, "the service publishes no such port", hint);
             continue;
@@ -75,6 +73,14 @@ fn parse_rules(
         field.error_hint(report, format_args!("does not say who may connect to port {target}"), hint);
     }
     rules
+}
+
+/// Parses the key of a rule. Returns `None` if it is invalid or contains no container port of `ports`.
+fn parse_published_targets(key: &str, ports: &[Port]) -> Option<PortRange> {
+    let targets = parse_port_range(key).ok().filter(|targets| targets.first > 0)?;
+    let is_published = ports.iter().any(|port| targets.numbers().contains(&port.target));
+    // For a service without ports, `parse_allowed_sources` has already reported the whole key.
+    (is_published || ports.is_empty()).then_some(targets)
 }
 
 /// Parses one source or a list of them.
@@ -107,10 +113,11 @@ impl Print for AllowedSources {
             [] => Value::Null,
             [rule] if rule.targets == SourceRule::ALL_PORTS => list(rule).print(),
             rules => {
-                let add = |mapping: Mapping, rule: &SourceRule| {
-                    mapping.with(&rule.targets.to_string(), &list(rule))
-                };
-                rules.iter().fold(Mapping::default(), add).into()
+                let mut mapping = Mapping::default();
+                for rule in rules {
+                    mapping = mapping.with(&rule.targets.to_string(), &list(rule));
+                }
+                mapping.into()
             }
         }
     }

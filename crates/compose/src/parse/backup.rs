@@ -23,6 +23,7 @@ pub(super) fn parse_backup(
     report: &mut Report,
 ) -> Option<BackupPolicy> {
     let section = field.parse_object(report)?;
+    // A node can back up only a volume that is a plain directory on that node.
     if !wharf_cluster::model::is_directory_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts) {
         field.error_hint(
             report,
@@ -35,6 +36,7 @@ pub(super) fn parse_backup(
     }
     let zone = section.field("time_zone");
     let schedule = section.field("schedule").and_then(|cron| parse_times(&cron, zone.as_ref(), report));
+    // What happens to the processes that use the volume while it is copied.
     let programs = section.field("programs").and_then(|field| field.parse_choice(report, CopyMode::KEYWORDS));
     let keep = section.parse("keep", report, parse_retention);
     let secrets = section.field("secrets").and_then(|field| field.parse_object(report));
@@ -42,6 +44,7 @@ pub(super) fn parse_backup(
         // The backups go to the cluster's repository.
         return Some(BackupPolicy { schedule, keep, programs, ..BackupPolicy::default() });
     }
+    // The volume has a repository of its own, which needs both a password and a location.
     if secrets.as_ref().is_none_or(|secrets| secrets.field("password").is_none()) {
         field.error_hint(
             report,
@@ -64,6 +67,7 @@ pub(super) fn parse_backup(
     Some(BackupPolicy { repository, secrets, schedule, keep, programs })
 }
 
+/// Parses `keep`: the number of backups that each retention rule keeps.
 fn parse_retention(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, u32> {
     let Some(section) = field.parse_object(report) else { return BTreeMap::new() };
     let parse_rule = |rule: &str| {
@@ -73,6 +77,7 @@ fn parse_retention(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, u
     RETENTION_RULES.into_iter().filter_map(parse_rule).collect()
 }
 
+/// Parses `secrets`: for each credential of the repository, such as `password`, the name of its secret.
 fn parse_secrets(section: &Object<'_>, root: &Object<'_>, report: &mut Report) -> BTreeMap<String, String> {
     let parse_secret = |purpose: &str| {
         Some((purpose.to_owned(), parse_secret_name(&section.field(purpose)?, root, report)?))

@@ -12,7 +12,8 @@ use super::stored_files;
 use crate::model::{Build, BuildContext, BuildNetwork, StoredFile};
 use crate::report::Report;
 
-/// Parses the build settings of a service. `declared` contains the secrets of the project.
+/// Parses the build settings of a service. `declared` contains the secrets of the project. Returns `None`
+/// after an error that makes the build impossible, and for a remote context.
 pub(super) fn parse_build(
     field: &Field<'_>,
     declared: &IndexMap<String, StoredFile>,
@@ -22,72 +23,39 @@ pub(super) fn parse_build(
     let text = |key: &str, report: &mut Report| {
         object.field(key).and_then(|field| field.parse_non_empty_text(report))
     };
-    let flag = |key: &str, report: &mut Report| {
-        object.field(key).and_then(|field| field.parse_boolean(report)).unwrap_or(false)
-    };
-    let pairs = |key: &str, report: &mut Report| {
-        object.field(key).map(|field| field.parse_optional_pairs(report)).unwrap_or_default()
-    };
     let mut build = Build {
         context: text("context", report),
-        additional_contexts: object
-            .field("additional_contexts")
-            .map(|field| parse_contexts(&field, report))
-            .unwrap_or_default(),
+        additional_contexts: object.parse("additional_contexts", report, parse_contexts),
         dockerfile: text("dockerfile", report),
         dockerfile_inline: text("dockerfile_inline", report),
-        // Arguments without a value here or in the environment keep the Dockerfile's default.
-        args: pairs("args", report).into_iter().filter_map(|(name, value, _)| Some((name, value?))).collect(),
+        args: object.parse("args", report, parse_arguments),
         target: text("target", report),
-        labels: object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default(),
-        tags: object.field("tags").map(|field| field.parse_texts(report)).unwrap_or_default(),
-        secrets: object
-            .field("secrets")
-            .map(|field| {
-                stored_files::parse_references(
-                    &field,
-                    FileKind::Secret,
-                    declared,
-                    // No other mounts: a build does not have the mounts of the service.
-                    &mut BTreeSet::new(),
-                    report,
-                )
-            })
-            .unwrap_or_default(),
+        labels: object.parse("labels", report, Field::parse_pairs),
+        tags: object.parse("tags", report, Field::parse_texts),
+        secrets: object.parse("secrets", report, |field, report| {
+            // A build does not have the mounts of the service, so no target is in use yet.
+            let mut used_targets = BTreeSet::new();
+            stored_files::parse_references(field, FileKind::Secret, declared, &mut used_targets, report)
+        }),
         cache_from: object
-            .field("cache_from")
-            .map(|field| parse_caches(&field, CacheUse::Import, report))
-            .unwrap_or_default(),
+            .parse("cache_from", report, |field, report| parse_caches(field, CacheUse::Import, report)),
         cache_to: object
-            .field("cache_to")
-            .map(|field| parse_caches(&field, CacheUse::Export, report))
-            .unwrap_or_default(),
-        platforms: object.field("platforms").map(|field| field.parse_texts(report)).unwrap_or_default(),
-        network: object
-            .field("network")
-            .and_then(|field| {
-                let all = [BuildNetwork::Default, BuildNetwork::Host, BuildNetwork::None];
-                field.parse_choice(report, &all.map(|network| (network.as_str(), network)))
-            })
-            .unwrap_or_default(),
-        allow_host_network: object
-            .field("entitlements")
-            .is_some_and(|field| parse_entitlements(&field, report)),
-        extra_hosts: object
-            .field("extra_hosts")
-            .map(|field| parse_extra_hosts(&field, report))
-            .unwrap_or_default(),
-        shm_size: object
-            .field("shm_size")
-            .and_then(|field| field.parse_bytes(report))
-            .filter(|size| *size != 0),
-        ulimits: object.field("ulimits").map(|field| parse_ulimits(&field, report)).unwrap_or_default(),
-        no_cache: flag("no_cache", report),
-        pull: flag("pull", report),
+            .parse("cache_to", report, |field, report| parse_caches(field, CacheUse::Export, report)),
+        platforms: object.parse("platforms", report, Field::parse_texts),
+        network: object.parse("network", report, parse_network),
+        allow_host_network: object.parse("entitlements", report, parse_entitlements),
+        extra_hosts: object.parse("extra_hosts", report, parse_extra_hosts),
+        // As in Docker, 0 selects the default size.
+        shm_size: object.parse("shm_size", report, Field::parse_bytes).filter(|size| *size != 0),
+        ulimits: object.parse("ulimits", report, parse_ulimits),
+        no_cache: object.parse_flag("no_cache", report),
+        pull: object.parse_flag("pull", report),
     };
-    if let (Some(field), [first, _, ..]) = (object.field("cache_to"), build.cache_to.as_slice()) {
+    if let [first, _, ..] = build.cache_to.as_slice()
+        && let Some(cache_to) = object.field("cache_to")
+    {
         let message = format!("only {first} is used, because a build exports one cache");
-        field.warn(report, &message, "build the image again with wharf image build");
+        cache_to.warn(report, &message, "build the image again with wharf image build");
         build.cache_to.truncate(1);
     }
     if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
@@ -106,12 +74,29 @@ pub(super) fn parse_build(
     Some(build)
 }
 
+/// Parses `args`. An argument that has no value here or in the environment is omitted, so it keeps the
+/// Dockerfile's default.
+fn parse_arguments(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, String> {
+    field
+        .parse_optional_pairs(report)
+        .into_iter()
+        .filter_map(|(name, value, _)| Some((name, value?)))
+        .collect()
+}
+
+fn parse_network(field: &Field<'_>, report: &mut Report) -> BuildNetwork {
+    let all = [BuildNetwork::Default, BuildNetwork::Host, BuildNetwork::None];
+    field.parse_choice(report, &all.map(|network| (network.as_str(), network))).unwrap_or_default()
+}
+
 /// Parses the additional contexts.
 fn parse_contexts(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, BuildContext> {
     let mut contexts = BTreeMap::new();
     for (name, text) in field.parse_pairs(report) {
         match parse_context(&text) {
-            Some(context) => drop(contexts.insert(name, context)),
+            Some(context) => {
+                contexts.insert(name, context);
+            }
             None => {
                 let hint = "use a directory, docker-image://IMAGE or service:NAME";
                 let message = format!("the remote context {name} is ignored");
@@ -145,9 +130,10 @@ enum CacheUse {
     Export,
 }
 
-/// Parses the names of cache images: `NAME` or `type=registry,ref=NAME`. Other cache types are ignored,
-/// because a build without a cache has the same result. For exports, the second form stays if it has
-/// `mode=min`, which exports fewer steps than `NAME`.
+/// Parses a list of cache images, and returns their names. An item is `NAME` or `type=registry,ref=NAME`.
+///
+/// An export with `mode=min` keeps the long form, because `NAME` alone would export more steps. Other cache
+/// types cause only a warning, because a build without a cache has the same result.
 fn parse_caches(field: &Field<'_>, cache_use: CacheUse, report: &mut Report) -> Vec<String> {
     let mut names = Vec::new();
     for item in field.parse_items(report) {

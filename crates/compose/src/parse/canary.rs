@@ -1,4 +1,5 @@
-//! Parses `x-wharf-canary`: how the first tasks of an update are tried.
+//! Parses `x-wharf-canary`: the first tasks of an update get a share of the requests before the other tasks
+//! are replaced.
 
 use wharf_cluster::ids::Millis;
 use wharf_cluster::model::Canary;
@@ -6,7 +7,7 @@ use wharf_cluster::model::Canary;
 use super::field::Field;
 use crate::report::Report;
 
-/// Parses a text, which is short for `share`, or a mapping.
+/// Parses a mapping, or a text such as `10%`, which is short for `{share: 10%}`.
 pub(super) fn parse_canary(field: &Field<'_>, report: &mut Report) -> Option<Canary> {
     let default = Canary::default();
     let Some(section) = field.as_object() else {
@@ -29,11 +30,13 @@ pub(super) fn parse_canary(field: &Field<'_>, report: &mut Report) -> Option<Can
 
 fn parse_share(field: &Field<'_>, report: &mut Report) -> Option<u32> {
     let text = field.parse_text(report)?;
-    // Without the sign, 1 could mean all requests, and 5 a number of tasks.
-    let share = text.strip_suffix('%').and_then(|number| number.trim().parse::<u32>().ok());
-    share.filter(|share| *share <= Canary::MAX_SHARE).or_else(|| {
-        let message =
-            format!("expected a whole percentage from 0% to {}%, found {text:?}", Canary::MAX_SHARE);
-        field.reject_with_hint(report, message, "for example 10%")
-    })
+    // The percent sign is required. Without it, 1 could mean all requests, and 5 a number of tasks.
+    match text.strip_suffix('%').and_then(|number| number.trim().parse::<u32>().ok()) {
+        Some(share) if share <= Canary::MAX_SHARE => Some(share),
+        _ => {
+            let message =
+                format!("expected a whole percentage from 0% to {}%, found {text:?}", Canary::MAX_SHARE);
+            field.reject_with_hint(report, message, "for example 10%")
+        }
+    }
 }

@@ -33,6 +33,7 @@ pub(super) fn parse_command(field: &Field<'_>, report: &mut Report) -> Option<Ve
 /// Splits a line into words. Quotes group words, and a backslash makes the next character literal.
 pub(crate) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
+    // `None` between words. It differs from an empty word, which `""` starts.
     let mut word: Option<String> = None;
     let mut chars = line.chars().peekable();
     while let Some(c) = chars.next() {
@@ -52,6 +53,7 @@ pub(crate) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
                 loop {
                     match chars.next().ok_or("a closing \" is missing")? {
                         '"' => break,
+                        // As in a shell, a backslash in double quotes escapes only these characters.
                         '\\' if chars.peek().is_some_and(|c| matches!(c, '"' | '\\' | '$' | '`')) => {
                             word.extend(chars.next());
                         }

@@ -37,10 +37,12 @@ fn is_for_swarm(definition: &Field<'_>) -> bool {
     deploy.is_some_and(|deploy| has_swarm_keys(&deploy))
 }
 
+/// Returns whether `deploy`, or its section `placement`, has a key that suggests Swarm.
 fn has_swarm_keys(section: &Field<'_>) -> bool {
     section.as_object().is_some_and(|section| {
         section.entries().any(|(key, _, value)| match key {
             "resources" => false,
+            // `placement` is no evidence if it has only `x-wharf-*` keys.
             "placement" => value.is_empty_mapping() || has_swarm_keys(&value),
             _ => !key.starts_with(WHARF_EXTENSION) && !value.is_null(),
         })

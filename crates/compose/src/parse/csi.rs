@@ -1,5 +1,5 @@
-//! Parses the settings for CSI: `x-wharf-csi` of a service that is a driver, and Swarm's `x-cluster-spec` of
-//! a volume.
+//! Parses the settings for the Container Storage Interface (CSI): `x-wharf-csi` of a service that is a CSI
+//! driver, and Swarm's `x-cluster-spec` of a volume.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +43,7 @@ pub(super) fn parse_driver(
         );
         field.error_hint(report, format_args!("{name:?} is not a valid name of a driver"), hint);
     }
+    // The node part of a driver mounts volumes, which needs `CAP_SYS_ADMIN`.
     let can_mount = container.isolation.privileged
         || container.cap_add.iter().any(|name| name == "SYS_ADMIN" || name == "ALL");
     if role.includes(CsiRole::Node) && !can_mount {
@@ -83,9 +84,9 @@ pub(super) fn parse_cluster_spec(
             limit.error(report, "is less than required_bytes");
         }
     }
-    if let Some(places) = parse_section(&section, "accessibility_requirements", report) {
-        spec.requisite = places.parse("requisite", report, parse_topologies);
-        spec.preferred = places.parse("preferred", report, parse_topologies);
+    if let Some(requirements) = parse_section(&section, "accessibility_requirements", report) {
+        spec.requisite = requirements.parse("requisite", report, parse_topologies);
+        spec.preferred = requirements.parse("preferred", report, parse_topologies);
     }
     spec.secrets =
         section.field("secrets").map(|field| parse_secrets(&field, root, report)).unwrap_or_default();
@@ -109,6 +110,8 @@ fn parse_topologies(field: &Field<'_>, report: &mut Report) -> Vec<Topology> {
         .collect()
 }
 
+/// Parses a list of `{key, secret}`. Returns the name of a secret of the project for each key that the driver
+/// gets.
 fn parse_secrets(field: &Field<'_>, root: &Object<'_>, report: &mut Report) -> BTreeMap<String, String> {
     let items = field.parse_items(report).into_iter();
     let parse_secret = |item: Field<'_>| {

@@ -1,4 +1,5 @@
-//! Parses `depends_on`, `post_start` and `pre_stop`.
+//! Parses `depends_on` and the hooks `post_start` and `pre_stop`, and checks that the dependencies between
+//! services exist and form no cycle.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ use crate::session::Session;
 pub(super) fn parse_dependencies(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, Dependency> {
     let mut dependencies = BTreeMap::new();
     let Some(object) = field.parse_object(report) else { return dependencies };
-    for (name, _, field) in object.entries() {
-        let options = field.parse_optional_object(report);
+    for (name, _, entry) in object.entries() {
+        let options = entry.parse_optional_object(report);
         let option = |key: &str| options.as_ref().and_then(|options| options.field(key));
         let condition = option("condition").and_then(|field| field.parse_choice(report, &CONDITIONS));
         let dependency = Dependency {
@@ -29,7 +30,7 @@ pub(super) fn parse_dependencies(field: &Field<'_>, report: &mut Report) -> BTre
     dependencies
 }
 
-/// Dependencies of each service, with their positions.
+/// For each service, the names of its dependencies and the positions of these references.
 type DependencyGraph<'a> = BTreeMap<&'a str, Vec<(&'a str, Pos)>>;
 
 /// Checks that the dependencies of all enabled services exist and have no cycles. `is_available` returns
@@ -42,26 +43,14 @@ pub(super) fn check_dependencies(
     let report = &mut session.report;
     let mut graph = DependencyGraph::new();
     for (name, field) in services {
+        // A disabled service is in the graph without dependencies. So it can be told apart from an unknown
+        // one.
         graph.insert(name, if is_available(name) { find_dependencies(field) } else { Vec::new() });
     }
     for (name, field) in services {
         for (other, pos) in &graph[name] {
-            if is_available(other) || is_optional(field, other) {
-                continue;
-            }
-            if graph.contains_key(other) {
-                let message = format!("services.{name} depends on {other:?}, which has no active profile");
-                report.error_hint(
-                    *pos,
-                    message,
-                    "activate one of its profiles with --profile, or give both services the same profiles",
-                );
-                continue;
-            }
-            let message = format!("services.{name}.depends_on: there is no service {other:?}");
-            match find_similar(other, graph.keys().copied()) {
-                Some(near) => report.error_hint(*pos, message, format!("did you mean {near:?}?")),
-                None => report.error(*pos, message),
+            if !is_available(other) && !is_optional(field, other) {
+                report_missing_dependency(&graph, name, other, *pos, report);
             }
         }
     }
@@ -71,6 +60,30 @@ pub(super) fn check_dependencies(
     for (cycle, pos) in find_cycles(&graph) {
         let message = format!("services depend on each other: {}", cycle.join(" -> "));
         report.error_hint(pos, message, "remove one of these dependencies");
+    }
+}
+
+/// Reports that the service `name` depends on `other`, which is disabled or does not exist.
+fn report_missing_dependency(
+    graph: &DependencyGraph<'_>,
+    name: &str,
+    other: &str,
+    pos: Pos,
+    report: &mut Report,
+) {
+    if graph.contains_key(other) {
+        let message = format!("services.{name} depends on {other:?}, which has no active profile");
+        report.error_hint(
+            pos,
+            message,
+            "activate one of its profiles with --profile, or give both services the same profiles",
+        );
+        return;
+    }
+    let message = format!("services.{name}.depends_on: there is no service {other:?}");
+    match find_similar(other, graph.keys().copied()) {
+        Some(near) => report.error_hint(pos, message, format!("did you mean {near:?}?")),
+        None => report.error(pos, message),
     }
 }
 
@@ -110,6 +123,7 @@ fn find_dependencies<'a>(service: &Field<'a>) -> Vec<(&'a str, Pos)> {
 
 /// Returns whether a service sets `required: false` for its dependency `name`.
 fn is_optional(service: &Field<'_>, name: &str) -> bool {
+    // `parse_dependencies` has already reported invalid values, so the messages are discarded here.
     let report = &mut Report::default();
     let mut find_required = || {
         let dependencies = service.parse_object(report)?.field("depends_on")?;
@@ -157,6 +171,7 @@ fn find_cycles<'a>(graph: &DependencyGraph<'a>) -> Vec<(Vec<&'a str>, Pos)> {
                     visited.insert(next, Visit::OnPath);
                     path.push((next, 0));
                 }
+                // The service does not exist, so it cannot be part of a cycle.
                 None => {}
             }
         }
@@ -164,7 +179,7 @@ fn find_cycles<'a>(graph: &DependencyGraph<'a>) -> Vec<(Vec<&'a str>, Pos)> {
     found
 }
 
-/// Parses hooks.
+/// Parses `post_start` or `pre_stop`: commands that run in the container.
 pub(super) fn parse_hooks(field: &Field<'_>, report: &mut Report) -> Vec<Hook> {
     let mut hooks = Vec::new();
     for item in field.parse_items(report) {

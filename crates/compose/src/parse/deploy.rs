@@ -1,4 +1,8 @@
-//! Parses `deploy` and the equivalent keys of services.
+//! Parses `deploy` and the equivalent keys of services, such as `mem_limit` for
+//! `deploy.resources.limits.memory`.
+//!
+//! Errors are added to the report. An invalid value is then replaced by a default, so that parsing continues
+//! and finds further errors.
 
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
@@ -34,27 +38,36 @@ const NODE_KEYS: &[&str] = &[
 pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy {
     let section = service.field("deploy").and_then(|field| field.parse_object(report));
     let get_field = |key: &str| section.as_ref().and_then(|section| section.field(key));
-    let mode = get_field("mode")
+    let declared_mode = get_field("mode")
         .and_then(|field| field.parse_choice(report, &DeployMode::KEYWORDS))
         .unwrap_or_default();
     let mut labels = get_field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
-    let job = section.as_ref().and_then(|section| schedule::parse_schedule(section, &mut labels, report));
+    // The labels of swarm-cronjob can also define a schedule. In that case they are removed from `labels`.
+    let scheduled_job =
+        section.as_ref().and_then(|section| schedule::parse_schedule(section, &mut labels, report));
     let parameters = get_field("x-wharf-parameters")
-        .map(|field| parse_parameters(&field, mode, job.is_some(), report))
+        .map(|field| parse_parameters(&field, declared_mode, scheduled_job.is_some(), report))
         .unwrap_or_default();
-    // A schedule or parameters turn the service into a job that has runs, whatever its declared mode.
-    let has_runs = job.is_some() || !parameters.is_empty();
-    let mode = if job.is_some() && mode.is_global() {
+    // A schedule or parameters turn the service into a job, whatever its declared mode. The cluster starts a
+    // run of this job at each scheduled time, or when a user provides the parameters.
+    let has_runs = scheduled_job.is_some() || !parameters.is_empty();
+    let mode = if scheduled_job.is_some() && declared_mode.is_global() {
         DeployMode::GlobalJob
     } else if has_runs {
         DeployMode::ReplicatedJob
     } else {
-        mode
+        declared_mode
     };
-    let replicas = parse_replicas(get_field("replicas"), service.field("scale"), mode, report);
-    let replicas = replicas.map(|replicas| job.as_ref().and_then(|job| job.replicas).unwrap_or(replicas));
-    // As with cron, a run that fails is not repeated unless the user says so.
-    let single_attempt = RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() };
+    let mut replicas = parse_replicas(get_field("replicas"), service.field("scale"), mode, report);
+    // A service for swarm-cronjob declares zero replicas, so the number in its labels has precedence.
+    if !mode.is_global()
+        && let Some(labelled_replicas) = scheduled_job.as_ref().and_then(|job| job.replicas)
+    {
+        replicas = Some(labelled_replicas);
+    }
+    // As with cron, a run that fails is not repeated unless the user sets a restart policy.
+    let default_restart_policy =
+        has_runs.then_some(RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() });
     let (resources, devices) = parse_resources(service, get_field("resources"), report);
     let deploy = Deploy {
         mode,
@@ -74,7 +87,7 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
                 .unwrap_or_default()
         },
         restart_policy: parse_restart_policy(service, get_field("restart_policy"), mode, report)
-            .or(has_runs.then_some(single_attempt)),
+            .or(default_restart_policy),
         update_config: get_field("update_config")
             .and_then(|field| parse_update_config(&field, ConfigKind::Update, report)),
         rollback_config: get_field("rollback_config")
@@ -83,7 +96,7 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
         endpoint_mode: get_field("endpoint_mode")
             .and_then(|field| field.parse_choice(report, EndpointMode::KEYWORDS))
             .unwrap_or_default(),
-        schedule: job.map(|job| job.schedule),
+        schedule: scheduled_job.map(|job| job.schedule),
         parameters,
     };
     if is_job(mode) {
@@ -96,7 +109,8 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
     deploy
 }
 
-/// Parses the names of a job's parameters.
+/// Parses `x-wharf-parameters`: the names of the environment variables that a user sets for each run of a
+/// job.
 fn parse_parameters(
     field: &Field<'_>,
     mode: DeployMode,
@@ -138,7 +152,8 @@ fn is_job(mode: DeployMode) -> bool {
     matches!(mode, DeployMode::ReplicatedJob | DeployMode::GlobalJob)
 }
 
-/// Parses `replicas` or the equivalent key `scale`. If both are set, they must be equal.
+/// Parses `replicas` or the equivalent key `scale`. If both are set, they must be equal. Returns `None`
+/// exactly for global modes.
 fn parse_replicas(
     field: Option<Field<'_>>,
     scale: Option<Field<'_>>,
@@ -150,16 +165,15 @@ fn parse_replicas(
     {
         scale.error(report, format_args!("differs from {}: set only one of them", field.path()));
     }
-    match field.or(scale) {
-        Some(field) if mode.is_global() => {
+    let field = field.or(scale);
+    if mode.is_global() {
+        if let Some(field) = field {
             let hint = "a global service runs one task on each node: use mode: replicated to set a number";
             field.warn(report, "has no effect", hint);
-            None
         }
-        None if mode.is_global() => None,
-        Some(field) => field.parse_count(report).or(Some(1)),
-        None => Some(1),
+        return None;
     }
+    Some(field.and_then(|field| field.parse_count(report)).unwrap_or(1))
 }
 
 /// Parses `resources` and the equivalent keys of the service. If both are set, they must be equal.
@@ -176,38 +190,25 @@ fn parse_resources(
     let reservations = get_section("reservations");
     let devices = reservations.as_ref().and_then(|section| section.field("devices"));
     let devices = devices::parse_device_requests(service, devices, report);
-    // Reads the key `key` of a section, or the equivalent key `alias` of the service.
-    let mut read_limit = |section: &Option<Object<'_>>, key: &str, alias: &str, read: LimitParser| {
-        let long = section.as_ref().and_then(|section| section.field(key));
-        let short = service.field(alias);
-        // A malformed value counts as unlimited, so that it causes no second error.
-        let mut value =
-            |field: &Option<Field<'_>>| field.as_ref().map(|field| read(field, report).unwrap_or(0));
-        let long_value = value(&long);
-        let short_value = value(&short);
-        if let (Some(long), Some(short)) = (&long, &short)
-            && long_value != short_value
-        {
-            short.error(report, format_args!("differs from {}: set only one of them", long.path()));
-        }
-        long_value.or(short_value).unwrap_or(0)
-    };
+    let get_limit = |key: &str| limits.as_ref().and_then(|section| section.field(key));
+    let get_reservation = |key: &str| reservations.as_ref().and_then(|section| section.field(key));
     let parse_cpus: LimitParser = |field, report| field.parse_cpus(report);
-    // Services have no key for reserved CPUs.
-    let no_alias = "";
+    let parse_bytes: LimitParser = |field, report| field.parse_bytes(report);
     let resources = Resources {
         limits: Reservation {
-            nano_cpus: read_limit(&limits, "cpus", "cpus", parse_cpus),
-            memory: read_limit(&limits, "memory", "mem_limit", parse_memory_limit),
+            nano_cpus: parse_limit(get_limit("cpus"), service.field("cpus"), parse_cpus, report),
+            memory: parse_limit(get_limit("memory"), service.field("mem_limit"), parse_memory_limit, report),
         },
-        pids_limit: read_limit(&limits, "pids", "pids_limit", |field, report| {
-            field.parse_integer(report, -1..=i64::MAX).and_then(|pids| u64::try_from(pids).ok())
-        }),
+        pids_limit: parse_limit(get_limit("pids"), service.field("pids_limit"), parse_pids_limit, report),
         reservations: Reservation {
-            nano_cpus: read_limit(&reservations, "cpus", no_alias, parse_cpus),
-            memory: read_limit(&reservations, "memory", "mem_reservation", |field, report| {
-                field.parse_bytes(report)
-            }),
+            // Services have no equivalent key for reserved CPUs.
+            nano_cpus: parse_limit(get_reservation("cpus"), None, parse_cpus, report),
+            memory: parse_limit(
+                get_reservation("memory"),
+                service.field("mem_reservation"),
+                parse_bytes,
+                report,
+            ),
         },
     };
     for (key, reserved, limit) in [
@@ -215,9 +216,8 @@ fn parse_resources(
         ("cpus", resources.reservations.nano_cpus, resources.limits.nano_cpus),
     ] {
         if limit != 0 && reserved > limit {
-            let field = reservations.as_ref().and_then(|section| section.field(key));
             let message = "the reservation is larger than the limit";
-            match field.or_else(|| service.field("mem_reservation")) {
+            match get_reservation(key).or_else(|| service.field("mem_reservation")) {
                 Some(field) => field.error(report, message),
                 None => report.error(service.pos(), format!("{}: {message}", service.path())),
             }
@@ -228,6 +228,36 @@ fn parse_resources(
 
 /// Parses a limit. `None` and 0 mean unlimited.
 type LimitParser = fn(&Field<'_>, &mut Report) -> Option<u64>;
+
+/// Parses a limit or reservation that can be set by `in_deploy`, a key of `deploy.resources`, or by
+/// `in_service`, the equivalent key of the service. Returns 0 if neither is set.
+fn parse_limit(
+    in_deploy: Option<Field<'_>>,
+    in_service: Option<Field<'_>>,
+    parse: LimitParser,
+    report: &mut Report,
+) -> u64 {
+    // A malformed value is treated as unlimited, so that the comparison of reservation and limit reports no
+    // second error.
+    match (in_deploy, in_service) {
+        (None, None) => 0,
+        (Some(field), None) | (None, Some(field)) => parse(&field, report).unwrap_or(0),
+        (Some(in_deploy), Some(in_service)) => {
+            let deploy_value = parse(&in_deploy, report).unwrap_or(0);
+            let service_value = parse(&in_service, report).unwrap_or(0);
+            if deploy_value != service_value {
+                in_service
+                    .error(report, format_args!("differs from {}: set only one of them", in_deploy.path()));
+            }
+            deploy_value
+        }
+    }
+}
+
+/// Parses the largest number of processes. As in Docker, -1 means unlimited.
+fn parse_pids_limit(field: &Field<'_>, report: &mut Report) -> Option<u64> {
+    field.parse_integer(report, -1..=i64::MAX).and_then(|pids| u64::try_from(pids).ok())
+}
 
 fn parse_memory_limit(field: &Field<'_>, report: &mut Report) -> Option<u64> {
     let bytes = field.parse_bytes(report)?;
@@ -241,8 +271,7 @@ fn parse_placement(field: &Field<'_>, mode: DeployMode, report: &mut Report) -> 
     let object = field.parse_object(report)?;
     let constraints = object.field("constraints").map(|field| field.parse_items(report)).unwrap_or_default();
     let preferences = object.field("preferences").map(|field| field.parse_items(report)).unwrap_or_default();
-    let max_replicas = object.field("max_replicas_per_node");
-    let max_replicas = match max_replicas {
+    let max_replicas = match object.field("max_replicas_per_node") {
         Some(max_replicas) if mode.is_global() => {
             max_replicas.warn(report, "has no effect", "a global service always runs one task on each node");
             None
@@ -253,6 +282,7 @@ fn parse_placement(field: &Field<'_>, mode: DeployMode, report: &mut Report) -> 
         constraints: constraints.iter().filter_map(|item| parse_constraint(item, report)).collect(),
         preferences: preferences.iter().filter_map(|item| parse_preference(item, report)).collect(),
         max_replicas_per_node: max_replicas.and_then(|field| field.parse_count(report)).unwrap_or(0),
+        // The platform comes from the service's key `platform`, and is added when the project is converted.
         platforms: Vec::new(),
         // A label can set the priority too, so the caller reads it.
         priority: 0,
@@ -264,9 +294,10 @@ fn parse_placement(field: &Field<'_>, mode: DeployMode, report: &mut Report) -> 
     })
 }
 
+/// Parses a constraint such as `node.labels.disk==ssd`. Returns `None` if it is invalid or has no effect.
 fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint> {
     let text = field.parse_text(report)?;
-    // The value can contain an operator, too, so the first one counts.
+    // The value can also contain an operator, so the text is split at the first operator.
     let operators = [("==", Comparison::Equal), ("!=", Comparison::NotEqual)];
     let found = operators
         .into_iter()
@@ -280,7 +311,7 @@ fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint
         );
     };
     let key = text[..position].trim();
-    let value = text[position + 2..].trim();
+    let value = text[position + "==".len()..].trim();
     if value.is_empty() {
         field.warn(report, "has no effect", "the value is empty, so every node matches");
         return None;
@@ -325,8 +356,8 @@ fn parse_preference(field: &Field<'_>, report: &mut Report) -> Option<Preference
     Some(Preference { spread: parse_node_key(&spread, &key, report)? })
 }
 
-/// Parses `restart_policy` or the equivalent key `restart`. Returns `None` if neither is set; the client then
-/// chooses a policy that suits the service.
+/// Parses `restart_policy` or the equivalent key `restart`. Returns `None` if neither is set. `parse_deploy`
+/// or `completion.rs` may then choose a policy that suits the service.
 fn parse_restart_policy(
     service: &Object<'_>,
     section: Option<Field<'_>>,
@@ -382,6 +413,7 @@ fn check_job_condition(
     }
 }
 
+/// Parses the service's key `restart`, such as `always` or `on-failure:3`.
 fn parse_short_restart(field: &Field<'_>, report: &mut Report) -> Option<RestartPolicy> {
     let text = field.parse_text(report)?;
     if let Some(attempts) = text.strip_prefix("on-failure:") {
@@ -414,7 +446,8 @@ enum ConfigKind {
 fn parse_update_config(field: &Field<'_>, kind: ConfigKind, report: &mut Report) -> Option<UpdateConfig> {
     let object = field.parse_object(report)?;
     let default = UpdateConfig::default();
-    // A failed rollback cannot be rolled back.
+    // A failed rollback cannot be rolled back, so it accepts only the first two actions, `pause` and
+    // `continue`.
     let actions =
         if kind == ConfigKind::Rollback { &FailureAction::KEYWORDS[..2] } else { FailureAction::KEYWORDS };
     let get_field = |key: &str| object.field(key);

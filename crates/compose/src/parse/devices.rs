@@ -1,4 +1,5 @@
-//! Parses device requests: `gpus`, `deploy.resources.reservations.devices`, and CDI names in `devices`.
+//! Parses device requests: `gpus`, `deploy.resources.reservations.devices`, and the entries of `devices` that
+//! are names of the Container Device Interface (CDI).
 
 use super::field::{Field, Object};
 use crate::model::DeviceRequest;
@@ -22,12 +23,11 @@ pub(super) fn parse_device_requests(
         requests.extend(parse_device_request(&item, report));
     }
     for item in service.field("gpus").map(|field| field.parse_items(report)).unwrap_or_default() {
-        requests.extend(parse_device_request(&item, report).map(|mut request| {
-            if !request.capabilities.iter().any(|capability| capability == GPU_CAPABILITY) {
-                request.capabilities.push(GPU_CAPABILITY.to_owned());
-            }
-            request
-        }));
+        let Some(mut request) = parse_device_request(&item, report) else { continue };
+        if !request.capabilities.iter().any(|capability| capability == GPU_CAPABILITY) {
+            request.capabilities.push(GPU_CAPABILITY.to_owned());
+        }
+        requests.push(request);
     }
     for item in service.field("devices").map(|field| field.parse_items(report)).unwrap_or_default() {
         // Short forms were already expanded to mappings. Other sources are paths, which `isolation.rs`
@@ -49,10 +49,9 @@ pub(super) fn parse_device_requests(
 /// Returns whether the name is a qualified name of the Container Device Interface, such as
 /// `nvidia.com/gpu=0`.
 pub(super) fn is_cdi_name(name: &str) -> bool {
-    let parts = name.split_once('=').and_then(|(kind, name)| Some((kind.split_once('/')?, name)));
-    parts.is_some_and(|((vendor, class), name)| {
-        !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
-    })
+    let Some((kind, device)) = name.split_once('=') else { return false };
+    let Some((vendor, class)) = kind.split_once('/') else { return false };
+    !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !device.is_empty()
 }
 
 fn parse_device_request(field: &Field<'_>, report: &mut Report) -> Option<DeviceRequest> {
@@ -60,7 +59,7 @@ fn parse_device_request(field: &Field<'_>, report: &mut Report) -> Option<Device
     let texts = |key: &str, report: &mut Report| {
         object.field(key).map(|field| field.parse_texts(report)).unwrap_or_default()
     };
-    // Without a number, all devices are requested.
+    // `all` and -1 request all devices, which is also what an absent `count` means.
     let count = object.field("count").filter(|count| !matches!(count.raw_text(), Some("all" | "-1")));
     let request = DeviceRequest {
         driver: object.field("driver").and_then(|field| field.parse_text(report)),

@@ -1,6 +1,10 @@
 //! Reads the environment and labels of a service. The keys `environment` and `labels` have precedence over
-//! the files that the service lists. `normalise` has expanded short forms before. It has also filled in keys
-//! of `environment` without a value, if there is a variable with this name.
+//! the files in `env_file` and `label_file`.
+//!
+//! `normalise` has already expanded short forms. It has also filled in each key of `environment` that has no
+//! value, if the project has a variable with this name.
+//!
+//! A value from a file that SOPS has encrypted is represented by a mark, a text such as `<encrypted:NAME>`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -60,8 +64,11 @@ pub(super) fn read_environment(
     environment
 }
 
-/// Reports the values that a container cannot get: too large ones, those with a NUL character, and marks such
-/// as `<encrypted:NAME>` that belong to no encrypted file of the project.
+/// Reports the values that a container cannot get:
+///
+/// * values with a mark that belongs to no encrypted file of the project;
+/// * values with a NUL character;
+/// * values that are too large.
 fn check_values(session: &mut Session<'_>, service: &Object<'_>, environment: &BTreeMap<String, String>) {
     for (name, value) in environment {
         if session.encrypted.has_unknown_mark(value) {
@@ -84,8 +91,8 @@ fn check_values(session: &mut Session<'_>, service: &Object<'_>, environment: &B
         } else {
             continue;
         };
-        let pos = service.field("environment").or_else(|| service.field("env_file"));
-        let pos = pos.map_or(service.pos(), |field| field.pos());
+        let source = service.field("environment").or_else(|| service.field("env_file"));
+        let pos = source.map_or(service.pos(), |field| field.pos());
         session.report.error_hint(
             pos,
             message,
@@ -104,14 +111,15 @@ pub(super) fn read_labels(
     if let Some(field) = service.field("label_file") {
         for item in field.parse_items(&mut session.report) {
             let Some(path) = item.parse_non_empty_text(&mut session.report) else { continue };
-            let read = session.read_env_file(
+            let label_file = session.read_env_file(
                 Path::new(&path),
                 item.pos(),
                 MissingFile::Error,
                 Format::Dotenv,
                 variables,
             );
-            for (name, value) in read.into_iter().flat_map(EnvFile::into_pairs) {
+            for (name, value) in label_file.into_iter().flat_map(EnvFile::into_pairs) {
+                // Labels are not kept secret, so an encrypted value is an error.
                 session.encrypted.reject_mark(&value, item.pos(), field.path(), &mut session.report);
                 labels.insert(name, value);
             }
@@ -123,6 +131,8 @@ pub(super) fn read_labels(
     labels
 }
 
+/// Reads the file of one item of `env_file`. Returns no variables after an error, or if an optional file does
+/// not exist.
 fn read_variables(session: &mut Session<'_>, item: &Field<'_>, variables: &Variables) -> Vec<Variable> {
     let report = &mut session.report;
     let Some(object) = item.parse_object(report) else { return Vec::new() };

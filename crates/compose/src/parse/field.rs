@@ -101,7 +101,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns whether the text was quoted or results from interpolation.
+    /// Returns whether the text was quoted, is a block scalar or results from interpolation.
     pub(super) fn is_quoted(&self) -> bool {
         matches!(&self.node.value, Value::Scalar(scalar) if scalar.style == Style::Text)
     }
@@ -180,7 +180,7 @@ impl<'a> Field<'a> {
         Some(Object { map, path: self.path.clone(), pos: self.node.pos })
     }
 
-    /// Returns the mapping. An absent value is allowed.
+    /// Like `parse_object`, but returns `None` for null without an error.
     pub(super) fn parse_optional_object(&self, report: &mut Report) -> Option<Object<'a>> {
         if self.is_null() { None } else { self.parse_object(report) }
     }
@@ -280,13 +280,12 @@ impl<'a> Field<'a> {
         if range.contains(&number) {
             return Some(number);
         }
-        let from = range.start();
-        let to = range.end();
-        match (*from, *to) {
-            (from, i64::MAX) => {
-                self.error(report, format_args!("{number} is too small: the minimum is {from}"));
-            }
-            _ => self.error(report, format_args!("{number} is not between {from} and {to}")),
+        let from = *range.start();
+        let to = *range.end();
+        if to == i64::MAX {
+            self.error(report, format_args!("{number} is too small: the minimum is {from}"));
+        } else {
+            self.error(report, format_args!("{number} is not between {from} and {to}"));
         }
         None
     }
@@ -315,6 +314,7 @@ impl<'a> Field<'a> {
         self.parse_unit(report, "a size such as 64m", wharf_units::parse_bytes)
     }
 
+    /// Returns a number of CPUs in billionths.
     pub(super) fn parse_cpus(&self, report: &mut Report) -> Option<u64> {
         self.parse_unit(report, "a number of cpus such as 0.5", wharf_units::parse_cpus)
     }
@@ -372,8 +372,8 @@ impl<'a> Field<'a> {
         values.into_iter().map(|(key, value, _)| (key, value.unwrap_or_default())).collect()
     }
 
-    /// Returns a mapping of strings with optional values. Lists of `KEY=VALUE` have been converted to
-    /// mappings before.
+    /// Returns the key, the optional value and the position of the key for each entry of a mapping of
+    /// strings. Lists of `KEY=VALUE` have been converted to mappings before.
     pub(super) fn parse_optional_pairs(&self, report: &mut Report) -> Vec<(String, Option<String>, Pos)> {
         let Value::Map(map) = &self.node.value else {
             self.report_unexpected(report, "a mapping or a list of KEY=VALUE");
@@ -384,6 +384,7 @@ impl<'a> Field<'a> {
             let value = match &entry.value.value {
                 Value::Null => None,
                 Value::Scalar(Scalar { text, style: Style::Plain }) => {
+                    // Docker Compose reads an unquoted number and prints it again, which can change its text.
                     let converted = convert_scalar(text);
                     if let Some(in_docker) = converted.in_docker {
                         let message =

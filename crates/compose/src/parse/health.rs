@@ -17,13 +17,15 @@ pub(super) fn parse_health_check(field: &Field<'_>, report: &mut Report) -> Opti
         start_period: object.field("start_period").and_then(|field| field.parse_duration(report)),
         start_interval: object.field("start_interval").and_then(|field| field.parse_duration(report)),
     };
-    let Some(disable) = object.field("disable") else { return Some(check) };
-    if disable.parse_boolean(report)? {
-        check = Healthcheck { test: HealthTest::Disabled, ..check };
+    if let Some(disable) = object.field("disable")
+        && disable.parse_boolean(report)?
+    {
+        check.test = HealthTest::Disabled;
     }
     Some(check)
 }
 
+/// Parses `test`: a line for a shell, or a list that starts with `NONE`, `CMD` or `CMD-SHELL`.
 fn parse_test(field: &Field<'_>, report: &mut Report) -> Option<HealthTest> {
     if !field.is_list() {
         return field.parse_non_empty_text(report).map(|line| match line.as_str() {

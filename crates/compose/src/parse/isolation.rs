@@ -1,4 +1,5 @@
-//! Parses the isolation of containers from their node.
+//! Parses the keys that control the isolation of containers from their node: namespaces, `privileged`,
+//! `security_opt`, devices and groups.
 
 use std::path::Path;
 
@@ -53,7 +54,8 @@ fn parse_host_only(field: &Field<'_>, report: &mut Report) -> bool {
     field.parse_choice(report, &[("host", ())]).is_some()
 }
 
-/// Parses `userns_mode`. Other runtimes have further values, which stand for the default behaviour here.
+/// Parses `userns_mode`, and returns whether it is `host`. Other runtimes have further values, which cause a
+/// warning and keep the default behaviour.
 fn parse_host_users(field: &Field<'_>, report: &mut Report) -> bool {
     let is_host = field.raw_text() == Some("host");
     if !is_host {
@@ -86,7 +88,7 @@ pub(super) fn parse_shared_service(field: &Field<'_>, report: &mut Report) -> Na
     NamespaceValue::InvalidReference
 }
 
-/// Parses `ipc`: a mode, or the service whose namespace replaces the private one.
+/// Parses `ipc`. Returns the mode, and the service whose namespace is used instead of a private one, if any.
 fn parse_ipc(field: &Field<'_>, report: &mut Report) -> (IpcMode, Option<String>) {
     match parse_shared_service(field, report) {
         NamespaceValue::Service(service) => return (IpcMode::Private, Some(service)),
@@ -104,7 +106,8 @@ fn parse_ipc(field: &Field<'_>, report: &mut Report) -> (IpcMode, Option<String>
     (field.parse_choice(report, &modes).unwrap_or_default(), None)
 }
 
-/// Parses `pid`: whether it is the node's namespace, or the service whose namespace it is.
+/// Parses `pid`. Returns whether the node's namespace is used, and the service whose namespace is shared, if
+/// any.
 fn parse_pid(field: &Field<'_>, report: &mut Report) -> (bool, Option<String>) {
     match parse_shared_service(field, report) {
         NamespaceValue::Service(service) => (false, Some(service)),
@@ -154,7 +157,7 @@ fn parse_security(session: &mut Session<'_>, field: &Field<'_>, isolation: &mut 
             ),
         }
     }
-    // A later option can replace the profile.
+    // A later option such as `seccomp=unconfined` can have replaced the profile. Then its path is dropped.
     if matches!(isolation.seccomp, Seccomp::Profile(_)) { seccomp_path } else { None }
 }
 

@@ -51,7 +51,7 @@ pub(super) fn parse_kernel_settings(
         // 262144 is the largest value that the kernel accepts.
         cpu_shares: parse_number(service, "cpu_shares", 0..=262_144, report).unwrap_or(0),
         cpuset: service.parse("cpuset", report, parse_cpuset).unwrap_or_default(),
-        // -1 means the default, as in Docker.
+        // -1 means the default, as in Docker. It does not fit into the unsigned field, so it becomes `None`.
         memory_swappiness: parse_number(service, "mem_swappiness", -1..=100, report),
         memory_swap: get_field("memswap_limit")
             .and_then(|field| parse_swap_limit(&field, resources.limits.memory, report)),
@@ -109,6 +109,7 @@ fn parse_microseconds(field: &Field<'_>, report: &mut Report) -> Option<i64> {
     field.parse_integer(report, 0..=i64::MAX)
 }
 
+/// Parses a period in microseconds. Returns `None` for 0, which selects the default.
 fn parse_period(field: &Field<'_>, range: RangeInclusive<i64>, report: &mut Report) -> Option<u64> {
     let value = parse_microseconds(field, report).filter(|value| *value != 0)?;
     if !range.contains(&value) {
@@ -206,7 +207,8 @@ fn parse_rate(field: &Field<'_>, report: &mut Report) -> Option<u64> {
     }
 }
 
-/// Parses a list of values by device. The last value of a device has precedence.
+/// Parses a list such as `[{path: /dev/sda, rate: 10m}]`, where `key` is `rate`. Returns each device's path
+/// with its value. The last value of a device has precedence.
 fn parse_device_values<T>(
     field: &Field<'_>,
     key: &str,
@@ -216,14 +218,12 @@ fn parse_device_values<T>(
     let mut values: Vec<(String, T)> = Vec::new();
     for item in field.parse_items(report) {
         let Some(object) = item.parse_object(report) else { continue };
-        let path = object.field("path");
-        let value = object.field(key);
-        let (Some(path), Some(value)) = (path, value) else {
+        let (Some(path), Some(value_field)) = (object.field("path"), object.field(key)) else {
             item.error(report, format_args!("requires the keys path and {key}"));
             continue;
         };
         let path_text = path.parse_non_empty_text(report);
-        let (Some(device), Some(value)) = (path_text, parse_value(&value, report)) else { continue };
+        let (Some(device), Some(value)) = (path_text, parse_value(&value_field, report)) else { continue };
         if !device.starts_with('/') {
             path.error(report, format_args!("{device:?} is not an absolute path"));
             continue;

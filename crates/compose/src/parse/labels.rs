@@ -1,4 +1,5 @@
-//! Reports the problems of labels that declare jobs or routes, and turns `x-wharf-route` into such a label.
+//! Reports the problems of labels that declare scheduled jobs or HTTP routes, and converts the key
+//! `x-wharf-route` to the equivalent label.
 
 use wharf_routes::labels::{LabelProblem, Labels, ROUTE_LABEL, check_short_route, read_labels};
 
@@ -6,7 +7,8 @@ use super::field::Field;
 use crate::model::Project;
 use crate::report::Report;
 
-/// Parses one route or a list of them, and adds them to the labels of a service.
+/// Parses one route, such as `shop.example.org:8080`, or a list of them. Appends them to the comma-separated
+/// value of `ROUTE_LABEL` in `labels`.
 pub(super) fn parse_routes(field: &Field<'_>, labels: &mut Labels, report: &mut Report) {
     let list_items;
     let items = if field.is_list() {
@@ -40,7 +42,10 @@ pub(super) fn parse_routes(field: &Field<'_>, labels: &mut Labels, report: &mut 
 pub(super) fn report_warnings(project: &Project, definitions: &[(&str, Field<'_>)], report: &mut Report) {
     for (name, definition) in definitions {
         let Some(service) = project.services.get(*name) else { continue };
-        let routes = read_labels(name, [&service.container.labels, &service.deploy.labels], true);
+        let reads_traefik_labels = true;
+        let routes =
+            read_labels(name, [&service.container.labels, &service.deploy.labels], reads_traefik_labels);
+        // ofelia is a cron daemon for Docker, whose labels Wharf also understands.
         for warning in project.find_ofelia_jobs(service).warnings.into_iter().chain(routes.problems) {
             report_warning(definition, warning, report);
         }
@@ -49,8 +54,8 @@ pub(super) fn report_warnings(project: &Project, definitions: &[(&str, Field<'_>
 
 /// Reports a warning at its label in `labels` or `deploy.labels`, or else at the service.
 fn report_warning(service: &Field<'_>, warning: LabelProblem, report: &mut Report) {
-    let deploy = service.as_object().and_then(|service| service.field("deploy"));
-    match find_label(service, &warning.label).or_else(|| find_label(&deploy?, &warning.label)) {
+    let find_in_deploy = || find_label(&service.as_object()?.field("deploy")?, &warning.label);
+    match find_label(service, &warning.label).or_else(find_in_deploy) {
         Some(label) => label.warn(report, &warning.message, &warning.hint),
         // The label is missing, or comes from a `label_file`.
         None => {

@@ -132,8 +132,9 @@ fn parse_soft_and_hard(field: &Field<'_>, report: &mut Report) -> Option<Ulimit>
     let soft = get_value("soft");
     let hard = get_value("hard");
     let ulimit = Ulimit { soft: soft?, hard: hard? };
-    let unlimited = |value: i64| if value == -1 { i64::MAX } else { value };
-    if unlimited(ulimit.soft) > unlimited(ulimit.hard) {
+    // -1 means unlimited, so it is the largest value.
+    let comparable = |value: i64| if value == -1 { i64::MAX } else { value };
+    if comparable(ulimit.soft) > comparable(ulimit.hard) {
         return field.reject(
             report,
             format_args!("the soft limit {} is above the hard limit {}", ulimit.soft, ulimit.hard),

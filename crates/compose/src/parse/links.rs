@@ -23,7 +23,8 @@ pub(super) fn add_aliases(
         let links = field.as_object().and_then(|service| service.field("links"));
         for link in links.map(|links| links.parse_non_empty_items(report)).unwrap_or_default() {
             let Some(text) = link.parse_text(report) else { continue };
-            // The service's own name needs no alias.
+            // A link is `SERVICE` or `SERVICE:ALIAS`. A service is reachable by its own name without an
+            // alias.
             let Some((other, alias)) = text.split_once(':').filter(|(other, alias)| other != alias) else {
                 continue;
             };
@@ -36,6 +37,14 @@ pub(super) fn add_aliases(
     }
 }
 
+/// Returns whether `host_name` refers to `service` in the network `network_key`, as its name or as an alias.
+fn has_host_name(service: &Service, network_key: &str, host_name: &str) -> bool {
+    let Some((_, connection)) = service.network.networks().find(|(key, _)| *key == network_key) else {
+        return false;
+    };
+    service.name == host_name || connection.aliases.iter().any(|alias| alias == host_name)
+}
+
 /// Gives the service `other` the name `alias` in all networks that it shares with the service `name`.
 fn add_alias(
     services: &mut IndexMap<String, Service>,
@@ -45,27 +54,20 @@ fn add_alias(
     link: &Field<'_>,
     report: &mut Report,
 ) {
-    let networks = |service: &str| -> Vec<String> {
-        let service = services.get(service);
-        service
-            .into_iter()
-            .flat_map(|service| service.network.networks())
-            .map(|(key, _)| key.to_owned())
-            .collect()
+    let list_networks = |service_name: &str| -> Vec<String> {
+        let Some(service) = services.get(service_name) else { return Vec::new() };
+        service.network.networks().map(|(key, _)| key.to_owned()).collect()
     };
-    let other_networks = networks(other);
-    let shared: Vec<String> = networks(name).into_iter().filter(|key| other_networks.contains(key)).collect();
-    // A link to a missing service is reported as a missing dependency.
+    let other_networks = list_networks(other);
+    let shared: Vec<String> =
+        list_networks(name).into_iter().filter(|key| other_networks.contains(key)).collect();
+    // A link to a missing service needs no warning, because it is reported as a missing dependency.
     if shared.is_empty() && services.contains_key(other) {
         link.warn(report, "has no effect", "the two services have no network in common");
     }
     for key in shared {
-        let conflict = services.values().filter(|service| service.name != other).find(|service| {
-            let connection = service.network.networks().find(|(network, _)| *network == key);
-            connection.is_some_and(|(_, connection)| {
-                service.name == alias || connection.aliases.iter().any(|existing| existing == alias)
-            })
-        });
+        let conflict =
+            services.values().find(|service| service.name != other && has_host_name(service, &key, alias));
         if let Some(conflict) = conflict {
             let message =
                 format!("the name {alias:?} already refers to {:?} in the network {key:?}", conflict.name);

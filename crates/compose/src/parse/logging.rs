@@ -24,6 +24,7 @@ pub(super) fn parse_logging(field: &Field<'_>, report: &mut Report) -> Option<Lo
         } else if log_options::is_ignored(driver, name) || is_unused_by_format(driver, name) {
             field.warn(report, "has no effect", "remove it");
         } else if let Some(field) = options.field(name) {
+            // Unlike `entries`, `field` omits an option whose value is null or empty.
             set_option(&mut logging, name, &field, report);
         }
     }
@@ -80,21 +81,26 @@ fn set_option(logging: &mut Logging, name: &str, field: &Field<'_>, report: &mut
                 "compress" => parse_compress(field, logging.driver, report),
                 _ => parse_value(name, field, report),
             };
-            logging.options.extend(value.map(|value| (name.to_owned(), value)));
+            if let Some(value) = value {
+                logging.options.insert(name.to_owned(), value);
+            }
         }
     }
 }
 
 fn parse_value(name: &str, field: &Field<'_>, report: &mut Report) -> Option<String> {
-    // Options are strings, but files often have booleans and numbers without quotes.
+    // Options are strings, but files often have booleans and numbers without quotes. `raw_text` accepts every
+    // scalar, so `parse_text` only reports the other types.
     let text = field.raw_text().map(str::to_owned).or_else(|| field.parse_text(report))?;
     if name == "tag"
         && let Some(Problem { reason, hint }) = log_options::find_unknown_placeholder(&text)
     {
         field.warn(report, &reason, hint);
     }
-    let value = log_options::normalise_value(name, &text);
-    value.map_err(|Problem { reason, hint }| field.error_hint(report, reason, hint)).ok()
+    match log_options::normalise_value(name, &text) {
+        Ok(value) => Some(value),
+        Err(Problem { reason, hint }) => field.reject_with_hint(report, reason, hint),
+    }
 }
 
 fn parse_compress(field: &Field<'_>, driver: Option<LogDriver>, report: &mut Report) -> Option<String> {

@@ -56,8 +56,8 @@ pub(super) fn parse_mounts(
             check_declared(&item, source, declared, report);
         }
         let earlier = mounts.iter_mut().find(|earlier| earlier.target == mount.target);
-        // The later of two entries in `volumes` wins. A target that another key uses is an error
-        // (`reserve_target`).
+        // Of two entries in `volumes` with the same target, the later one wins. A target that another key
+        // such as `tmpfs` uses is an error, which `reserve_target` reports.
         if let Some(earlier) = earlier {
             let hint = "remove one of them";
             item.warn(report, "replaces an earlier entry with the same target", hint);
@@ -129,6 +129,8 @@ impl MountType {
     }
 }
 
+/// Parses one entry of `volumes`. `object` is `item` as a mapping. Returns `None` if the entry is invalid or
+/// is left out with a warning.
 fn parse_mount(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Option<Mount> {
     let Some(type_field) = object.field("type") else {
         return item.reject(report, "the key type is missing");
@@ -144,12 +146,11 @@ fn parse_mount(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Op
         return type_field.reject(report, format_args!("mounts of type {name} are not supported"));
     }
     let types = [("bind", MountType::Bind), ("volume", MountType::Volume), ("tmpfs", MountType::Tmpfs)];
-    let kind = type_field.parse_choice(report, &types)?;
-    for other in
-        [MountType::Bind, MountType::Volume, MountType::Tmpfs].into_iter().filter(|other| *other != kind)
-    {
-        if let Some(field) = object.field(other.name()).filter(|field| !field.is_empty_value()) {
-            field.warn(report, "has no effect", format!("it does not apply to type: {}", kind.name()));
+    let mount_type = type_field.parse_choice(report, &types)?;
+    // Each type has a section of options with the name of the type. The sections of other types are not used.
+    for (section, _) in types.into_iter().filter(|(_, other)| *other != mount_type) {
+        if let Some(field) = object.field(section).filter(|field| !field.is_empty_value()) {
+            field.warn(report, "has no effect", format!("it does not apply to type: {}", mount_type.name()));
         }
     }
     let target = match object.field("target") {
@@ -157,16 +158,17 @@ fn parse_mount(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Op
         None => item.reject(report, "the key target is missing"),
     };
     let read_only = object.field("read_only").and_then(|field| field.parse_boolean(report)).unwrap_or(false);
-    let from = object.field("x-wharf-from").and_then(|field| match kind {
+    let from = object.field("x-wharf-from").and_then(|field| match mount_type {
         MountType::Bind => field.parse_choice(report, &MountFrom::KEYWORDS),
         MountType::Volume | MountType::Tmpfs => field.reject(report, "only applies to type: bind"),
     });
     let source = object.field("source");
-    let kind = match kind {
+    let kind = match mount_type {
         MountType::Bind => parse_bind(item, object, source, read_only, report),
         MountType::Volume => parse_volume(object, source, report),
         MountType::Tmpfs => parse_tmpfs_mount(object, source, report),
     };
+    // All keys were parsed before the first `?`, so that each error is reported.
     Some(Mount { kind: kind?, target: target?, read_only, from })
 }
 
@@ -184,6 +186,7 @@ fn parse_bind(
     let source = source.parse_non_empty_text(report)?;
     let options = object.field("bind").and_then(|field| field.parse_object(report));
     let option = |key: &str| options.as_ref().and_then(|options| options.field(key));
+    // `recursive` controls the file systems that are mounted below the source.
     let recursive = option("recursive");
     let submounts = recursive.as_ref().and_then(|field| field.parse_choice(report, Submounts::KEYWORDS));
     if let Some(field) = &recursive
@@ -250,18 +253,24 @@ fn parse_tmpfs_mount(
 }
 
 /// Parses permission bits. Quoted numbers and numbers that start with 0 are octal. Other numbers are decimal,
-/// as in YAML and Compose.
+/// as in YAML and Compose, and cause a warning.
+///
+/// ```text
+/// 0440, "440"    mode 0440
+/// 440            mode 0670, with a warning
+/// ```
 pub(super) fn parse_mode(field: &Field<'_>, report: &mut Report) -> Option<u32> {
     let text = field.parse_text(report)?;
     let looks_decimal =
         text.len() > 1 && !text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
-    let octal = u32::from_str_radix(&text, 8).ok().filter(|mode| MODE_RANGE.contains(&i64::from(*mode)));
-    if looks_decimal && field.is_quoted() && octal.is_some() {
-        return octal;
+    let digits_as_octal =
+        u32::from_str_radix(&text, 8).ok().filter(|mode| MODE_RANGE.contains(&i64::from(*mode)));
+    if looks_decimal && field.is_quoted() && digits_as_octal.is_some() {
+        return digits_as_octal;
     }
     let mode = field.parse_integer(report, MODE_RANGE).and_then(|mode| u32::try_from(mode).ok())?;
     if looks_decimal {
-        let hint = match octal {
+        let hint = match digits_as_octal {
             Some(_) => {
                 format!("write 0{text} to use these digits as the mode, or 0{mode:o} to keep the value")
             }
@@ -281,8 +290,8 @@ fn parse_target(field: &Field<'_>, report: &mut Report) -> Option<String> {
     }
 }
 
-/// Checks that a path in the container can be a mount point. It rejects `..`, which only the targets in
-/// `volumes` may contain, because these are cleaned before the check.
+/// Checks that a path in the container can be a mount point. It rejects `..`. A target in `volumes` may still
+/// contain `..`, because `parse_target` resolves it before this check.
 pub(super) fn check_target(path: &str) -> Result<()> {
     ensure!(path.starts_with('/'), "the target {path:?} is not an absolute path");
     if path.split('/').any(|part| part == "..") || path.contains('\0') {
@@ -294,7 +303,8 @@ pub(super) fn check_target(path: &str) -> Result<()> {
     Ok(())
 }
 
-/// Removes `.`, `..`, and repeated and trailing slashes from a path.
+/// Removes `.`, `..`, and repeated and trailing slashes from an absolute path: `/a/../b//c/` becomes `/b/c`.
+/// A relative path is not changed, so that `check_target` rejects it.
 fn clean_path(path: &str) -> String {
     if path.starts_with('/') {
         format!("/{}", wharf_units::resolve_in_root("", path))
@@ -303,6 +313,7 @@ fn clean_path(path: &str) -> String {
     }
 }
 
+/// Parses an entry of `tmpfs`, such as `/run:size=64m,noexec`.
 fn parse_tmpfs_line(field: &Field<'_>, text: &str, report: &mut Report) -> Option<Tmpfs> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     if let Err(message) = check_target(target) {

@@ -11,8 +11,12 @@ use crate::report::Report;
 /// Docker's placeholder for the address of the node.
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// Parses the host name and name resolution of a service into `container`. `get_field` returns the value of a
-/// key.
+/// Longest name in DNS, and longest part between its dots.
+const MAX_DNS_NAME_LENGTH: usize = 253;
+const MAX_DNS_LABEL_LENGTH: usize = 63;
+
+/// Parses the host name, name resolution and MAC address of a service into `container`. `get_field` returns
+/// the value of a key, or `None` if the key is absent or has no effect for this service.
 pub(super) fn parse_names<'a>(
     get_field: impl Fn(&str) -> Option<Field<'a>>,
     network: &NetworkMode,
@@ -63,7 +67,7 @@ pub(super) fn parse_extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<(
     let mut hosts = Vec::new();
     for item in field.parse_items(report) {
         let Some(text) = item.parse_text(report) else { continue };
-        // `normalise::hosts` has converted all forms to this form.
+        // `normalise::hosts` has converted all forms to `name=address`.
         let Some((host, address)) = text.split_once('=') else { continue };
         let without_brackets =
             address.strip_prefix('[').and_then(|address| address.strip_suffix(']')).unwrap_or(address);
@@ -95,15 +99,18 @@ fn parse_host_name(field: &Field<'_>, what: &str, report: &mut Report) -> Option
 
 /// Returns whether nodes expand this text separately for each task.
 pub(super) fn has_placeholder(text: &str) -> bool {
-    text.contains("{{") && text.contains("}}") && !text.contains(char::is_control) && text.len() <= 253
+    text.contains("{{")
+        && text.contains("}}")
+        && !text.contains(char::is_control)
+        && text.len() <= MAX_DNS_NAME_LENGTH
 }
 
 pub(super) fn is_host_name(name: &str) -> bool {
-    name.len() <= 253
+    name.len() <= MAX_DNS_NAME_LENGTH
         && name.split('.').all(|label| {
             let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
             !label.is_empty()
-                && label.len() <= 63
+                && label.len() <= MAX_DNS_LABEL_LENGTH
                 && label.chars().all(is_valid)
                 && !label.starts_with('-')
                 && !label.ends_with('-')

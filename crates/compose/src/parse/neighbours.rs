@@ -1,4 +1,7 @@
-//! Parses the keys that concern other services: `x-wharf-priority` and `x-wharf-affinity`.
+//! Parses the placement keys that concern other services:
+//!
+//! * `x-wharf-priority`: a task that finds no node can preempt tasks with a lower priority.
+//! * `x-wharf-affinity`: tasks run `near` another service (on a node with one of its tasks) or `far` from it.
 
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{Affinity, Distance, MAX_AFFINITIES, PRIORITY_LABEL};
@@ -50,11 +53,12 @@ pub(super) fn parse_affinities(
     affinities
 }
 
+/// Parses an entry such as `{near: cache, required: false}`. It must have exactly one of `near` and `far`.
 fn parse_affinity(field: &Field<'_>, report: &mut Report) -> Option<Affinity> {
     let object = field.parse_object(report)?;
-    let mut named =
+    let mut distances =
         Distance::KEYWORDS.iter().filter_map(|(key, distance)| Some((object.field(key)?, *distance)));
-    let (Some((name, distance)), None) = (named.next(), named.next()) else {
+    let (Some((name, distance)), None) = (distances.next(), distances.next()) else {
         return field.reject_with_hint(report, "needs either near or far", "for example: {near: cache}");
     };
     let required = object.field("required").and_then(|field| field.parse_boolean(report)).unwrap_or(true);
@@ -71,7 +75,7 @@ pub(super) struct Neighbour<'a> {
 
 /// Returns the services of the same project that the affinities of a service name.
 pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<Neighbour<'a>> {
-    // Errors were already reported when the value was parsed.
+    // `parse_affinities` has already reported the errors, so the messages are discarded here.
     let report = &mut Report::default();
     let find_list = || {
         service
@@ -84,6 +88,7 @@ pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<Neighbour<'a>> {
     };
     let mut found = Vec::new();
     for item in find_list().map(|list| list.parse_items(report)).unwrap_or_default() {
+        // An affinity with a stack is written as `STACK/SERVICE`, and is not checked against this project.
         let Some(affinity) = parse_affinity(&item, report).filter(|affinity| affinity.stack.is_none()) else {
             continue;
         };

@@ -22,7 +22,8 @@ const DEFAULT_NETWORK: &str = "default";
 /// Entry of the top-level section `networks`.
 pub(super) enum DeclaredNetwork {
     Network(Network),
-    /// Network mode that Docker also shows as a network, such as `host`.
+    /// One of Docker's predefined networks, `host`, `none` or `bridge`. Nothing is created for it: a service
+    /// that joins it gets this network mode.
     Mode(NetworkMode),
 }
 
@@ -46,43 +47,31 @@ pub(super) fn parse_networks(
     networks
 }
 
-/// Parses a network. `key` is its name in the file, and `name` the default for its name in the cluster.
-fn parse_network(object: &Object<'_>, key: &str, name: String, report: &mut Report) -> DeclaredNetwork {
-    // Networks have the same keys `external` and `name` as secrets and configs, for which `stored_files`
-    // parses them.
-    let external = object
-        .field("external")
-        .map(|field| stored_files::parse_external(&field, report))
-        .unwrap_or_default();
+/// Parses a network. `key` is its name in the file, and `default_name` the default for its name in the
+/// cluster.
+fn parse_network(
+    object: &Object<'_>,
+    key: &str,
+    default_name: String,
+    report: &mut Report,
+) -> DeclaredNetwork {
+    // Networks have the same keys `external` and `name` as secrets and configs, so they use the same parsers.
+    let external = object.parse("external", report, stored_files::parse_external);
     let given_name = stored_files::parse_name(object, "network", report);
     if external.is_external {
-        for key in ["attachable", "driver", "driver_opts", "enable_ipv6", "internal", "ipam", "labels"] {
-            if let Some(field) = object.field(key).filter(|field| !field.is_empty_value()) {
-                field.warn(report, "has no effect", "the network already exists and is not changed");
-            }
-        }
         let name = given_name.or(external.name).unwrap_or_else(|| key.to_owned());
-        // Docker's predefined networks, which exist on every node.
-        return match name.as_str() {
-            "host" => DeclaredNetwork::Mode(NetworkMode::Host),
-            "none" => DeclaredNetwork::Mode(NetworkMode::None),
-            "bridge" => DeclaredNetwork::Mode(NetworkMode::Bridge),
-            _ => DeclaredNetwork::Network(Network { external: true, ..Network::named(name) }),
-        };
+        return parse_external_network(object, name, report);
     }
-    let is_set = |key: &str, report: &mut Report| {
-        object.field(key).and_then(|field| field.parse_boolean(report)).unwrap_or(false)
-    };
     let addresses = object.field("ipam").map(|field| parse_ipam(&field, report)).unwrap_or_default();
     let mut network = Network {
-        attachable: is_set("attachable", report),
-        enable_ipv6: is_set("enable_ipv6", report),
-        internal: is_set("internal", report),
+        attachable: object.parse_flag("attachable", report),
+        enable_ipv6: object.parse_flag("enable_ipv6", report),
+        internal: object.parse_flag("internal", report),
         subnet: addresses.subnet,
         ip_range: addresses.ip_range,
         gateway: addresses.gateway,
         labels: object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default(),
-        ..Network::named(given_name.unwrap_or(name))
+        ..Network::named(given_name.unwrap_or(default_name))
     };
     if let Some(field) = object.field("enable_ipv4")
         && field.parse_boolean(report) == Some(false)
@@ -105,6 +94,22 @@ fn parse_network(object: &Object<'_>, key: &str, name: String, report: &mut Repo
     DeclaredNetwork::Network(network)
 }
 
+/// Returns the existing network `name`, and warns about the keys that would configure it.
+fn parse_external_network(object: &Object<'_>, name: String, report: &mut Report) -> DeclaredNetwork {
+    for key in ["attachable", "driver", "driver_opts", "enable_ipv6", "internal", "ipam", "labels"] {
+        if let Some(field) = object.field(key).filter(|field| !field.is_empty_value()) {
+            field.warn(report, "has no effect", "the network already exists and is not changed");
+        }
+    }
+    match name.as_str() {
+        // Docker's predefined networks, which exist on every node.
+        "host" => DeclaredNetwork::Mode(NetworkMode::Host),
+        "none" => DeclaredNetwork::Mode(NetworkMode::None),
+        "bridge" => DeclaredNetwork::Mode(NetworkMode::Bridge),
+        _ => DeclaredNetwork::Network(Network { external: true, ..Network::named(name) }),
+    }
+}
+
 /// Parses `driver_opts`, and reports the settings that the network's driver does not support.
 fn parse_driver_settings(object: &Object<'_>, network: &mut Network, report: &mut Report) {
     if let Some(field) = object.field("driver_opts") {
@@ -115,7 +120,8 @@ fn parse_driver_settings(object: &Object<'_>, network: &mut Network, report: &mu
         if network.conf_list.is_some() && network.driver != NetworkDriver::Cni {
             field.error(report, "conflist requires driver: cni");
         }
-        if network.driver == NetworkDriver::Cni && network.mtu.take().is_some() {
+        if network.driver == NetworkDriver::Cni && network.mtu.is_some() {
+            network.mtu = None;
             let hint = "with driver: cni, the CNI configuration list on the nodes sets the MTU";
             let path = join_path(field.path(), MTU_OPTION);
             report.warn_about(field.pos(), &path, "has no effect", Some(hint.to_owned()));
@@ -195,12 +201,9 @@ fn parse_ipam(ipam: &Field<'_>, report: &mut Report) -> Ipam {
         }
         addresses.subnet = subnet;
         let Some(subnet) = subnet else {
-            // An invalid subnet was reported already.
-            let is_missing = config.field("subnet").is_none();
-            for key in ["ip_range", "gateway"] {
-                if let Some(field) = config.field(key)
-                    && is_missing
-                {
+            // If the subnet is invalid instead of absent, that was reported already.
+            if config.field("subnet").is_none() {
+                for field in ["ip_range", "gateway"].into_iter().filter_map(|key| config.field(key)) {
                     field.error_hint(
                         report,
                         "requires a subnet",
@@ -334,6 +337,7 @@ fn parse_joined_networks(
     report: &mut Report,
 ) -> NetworkMode {
     let mut joined_networks = IndexMap::new();
+    // A predefined network such as `host` that the service lists: its mode, and the entry in the list.
     let mut node_network = None;
     // A list of names was already converted to a mapping when its file was read.
     let object = networks.and_then(|field| field.parse_object(report));
@@ -354,7 +358,8 @@ fn parse_joined_networks(
         }
     }
     if let Some((mode, field)) = node_network {
-        if !joined_networks.is_empty() || (!field.is_null() && !field.is_empty_mapping()) {
+        let has_options = !field.is_null() && !field.is_empty_mapping();
+        if has_options || !joined_networks.is_empty() {
             field.error(
                 report,
                 "a network of the node cannot be combined with other networks and has no options",
@@ -363,7 +368,7 @@ fn parse_joined_networks(
         return mode.clone();
     }
     if joined_networks.is_empty() {
-        // The default network can be declared as a network of the node.
+        // The project can declare its default network as a predefined one, such as `host`.
         return match declared.get(DEFAULT_NETWORK) {
             Some(DeclaredNetwork::Mode(mode)) => mode.clone(),
             Some(DeclaredNetwork::Network(_)) | None => {
@@ -374,6 +379,7 @@ fn parse_joined_networks(
     NetworkMode::Networks(joined_networks)
 }
 
+/// Parses the settings of a service in one network: aliases, address and priority as the default gateway.
 fn parse_attachment(field: &Field<'_>, network: &Network, report: &mut Report) -> NetworkUse {
     let Some(object) = field.parse_optional_object(report) else { return NetworkUse::default() };
     let mut aliases = Vec::new();

@@ -10,10 +10,23 @@ use super::field::{Field, Object};
 use crate::model::{Port, parse_port_range};
 use crate::report::Report;
 
-/// Address on which a port is published, and the target port.
-type Listener = (Option<IpAddr>, u16);
+/// Use of a published port.
+#[derive(PartialEq, Eq)]
+struct Listener {
+    /// Address of the node. `None` means all addresses.
+    host_ip: Option<IpAddr>,
+    /// Port of the container.
+    target: u16,
+}
 
-/// Parses the ports of a service, without duplicates.
+impl Listener {
+    fn shares_address_with(&self, other: &Listener) -> bool {
+        self.host_ip == other.host_ip || self.host_ip.is_none() || other.host_ip.is_none()
+    }
+}
+
+/// Parses the ports of a service. Duplicates are dropped. It is an error to publish one port of the node
+/// twice on overlapping addresses.
 pub(super) fn parse_ports(field: &Field<'_>, report: &mut Report) -> Vec<Port> {
     let mut ports: Vec<Port> = Vec::new();
     // Ports that are published on any free port, or on a free one of a range. They cannot conflict with each
@@ -33,18 +46,18 @@ pub(super) fn parse_ports(field: &Field<'_>, report: &mut Report) -> Vec<Port> {
             continue;
         };
         let port_listeners = listeners.entry((published, port.protocol)).or_default();
-        if port_listeners.contains(&(port.host_ip, port.target)) {
+        let listener = Listener { host_ip: port.host_ip, target: port.target };
+        if port_listeners.contains(&listener) {
             continue;
         }
-        // `None` means all addresses.
-        let overlaps =
-            |address: Option<IpAddr>| address == port.host_ip || address.is_none() || port.host_ip.is_none();
-        if let Some((_, target)) = port_listeners.iter().find(|(address, _)| overlaps(*address)) {
+        if let Some(Listener { target, .. }) =
+            port_listeners.iter().find(|other| other.shares_address_with(&listener))
+        {
             let message = format!("the port {published} is already published for the target {target}");
             item.error(report, message);
             continue;
         }
-        port_listeners.push((port.host_ip, port.target));
+        port_listeners.push(listener);
         ports.push(port);
     }
     ports
@@ -116,7 +129,8 @@ fn parse_publish_mode(object: &Object<'_>, host_ip: Option<IpAddr>, report: &mut
         return Some(if host_ip.is_some() { PortMode::Host } else { PortMode::Ingress });
     };
     let mode = field.parse_choice(report, &[("ingress", PortMode::Ingress), ("host", PortMode::Host)])?;
-    // `docker compose config` prints `mode: ingress` for every port, even with an address.
+    // `docker compose config` prints `mode: ingress` for every port, even with an address. So this
+    // combination is no error, and the address decides.
     if host_ip.is_some() {
         return Some(PortMode::Host);
     }

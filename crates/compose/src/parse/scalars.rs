@@ -34,6 +34,7 @@ fn format_number(text: &str) -> Option<String> {
     };
     match unsigned {
         ".inf" | ".Inf" | ".INF" => return Some(format!("{}Inf", if sign.is_empty() { "+" } else { sign })),
+        // NaN cannot have a sign.
         ".nan" | ".NaN" | ".NAN" if unsigned.len() == text.len() => return Some("NaN".to_owned()),
         _ => {}
     }
@@ -48,6 +49,8 @@ fn format_number(text: &str) -> Option<String> {
     format_integer(sign, &digits).or_else(|| format_float(sign, &digits))
 }
 
+/// Returns an integer in decimal notation, such as `16` for `0x10` and `8` for `010`. Returns `None` if
+/// `digits` is no integer, or if it does not fit into 64 bits.
 fn format_integer(sign: &str, digits: &str) -> Option<String> {
     let radix_prefixes = [("0x", 16), ("0X", 16), ("0o", 8), ("0O", 8), ("0b", 2), ("0B", 2), ("0", 8)];
     let prefixed =
@@ -60,10 +63,15 @@ fn format_integer(sign: &str, digits: &str) -> Option<String> {
     }
     let number = u64::from_str_radix(digits, radix).ok()?;
     let is_in_range = sign.is_empty() || number <= i64::MIN.unsigned_abs();
-    is_in_range.then(|| if number == 0 { "0".to_owned() } else { format!("{sign}{number}") })
+    if !is_in_range {
+        return None;
+    }
+    // `-0` loses its sign.
+    Some(if number == 0 { "0".to_owned() } else { format!("{sign}{number}") })
 }
 
-/// Formats a floating-point number as Go does: with an exponent from one million on, and below 0.0001.
+/// Formats a floating-point number as Go does: with an exponent from one million on, and below 0.0001. For
+/// example, `1.10` becomes `1.1`, and `1500000.0` becomes `1.5e+06`.
 fn format_float(sign: &str, digits: &str) -> Option<String> {
     if !digits.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-')) {
         return None;

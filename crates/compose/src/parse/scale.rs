@@ -7,11 +7,13 @@ use super::field::Field;
 use crate::model::DeployMode;
 use crate::report::Report;
 
-/// Largest target for the requests per second of a task, and largest percentage.
+/// Largest target for the requests per second of a task.
 const MAX_REQUESTS: f64 = 1e9;
+/// Largest target that is given as a percentage.
 const MAX_PERCENT: f64 = 1e4;
 
-/// Parses the section. Percentages refer to the service's `resources`.
+/// Parses the section. `cpus`, `memory` and `requests` are targets: the load per task that autoscaling aims
+/// at. Percentages refer to the service's `resources`.
 pub(super) fn parse_scale(
     field: &Field<'_>,
     mode: DeployMode,
@@ -28,6 +30,8 @@ pub(super) fn parse_scale(
     }
     match section.field("max") {
         Some(max) => policy.max = max.parse_count(report)?,
+        // With `min: 0`, the service sleeps while it is idle. That is useful by itself, so `max` can keep its
+        // default.
         None if policy.min == 0 => {}
         None => return field.reject(report, "the key max is missing"),
     }
@@ -61,7 +65,7 @@ pub(super) fn parse_scale(
     }
 }
 
-/// Parses an amount, or a percentage of `base`.
+/// Parses an amount such as `0.5`, or a percentage of `base` such as `70%`.
 fn parse_target<'a>(
     field: &Field<'a>,
     base: Option<u64>,

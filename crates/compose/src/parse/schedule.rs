@@ -1,4 +1,5 @@
-//! Parses the schedule of a job: `deploy.x-wharf-schedule`, or the labels of swarm-cronjob.
+//! Parses the schedule of a job: `deploy.x-wharf-schedule`, or the labels of swarm-cronjob, a program that
+//! starts Swarm services on a schedule.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,8 @@ const MIN_START_DEADLINE: Duration = Duration::from_secs(1);
 /// Schedule of a service.
 pub(super) struct ScheduledJob {
     pub(super) schedule: Schedule,
-    /// Number of tasks, if it differs from `deploy.replicas`, which is 0 for swarm-cronjob.
+    /// Number of tasks of a run, if the labels of swarm-cronjob define the job. It replaces
+    /// `deploy.replicas`, which is 0 in files for that program.
     pub(super) replicas: Option<u32>,
 }
 
@@ -40,6 +42,7 @@ pub(super) fn parse_schedule(
     Some(job)
 }
 
+/// Parses `x-wharf-schedule`: a cron expression, or a mapping with the key `cron`.
 fn parse_section(field: &Field<'_>, report: &mut Report) -> Option<Schedule> {
     let Some(section) = field.as_object() else { return parse_times(field, None, report) };
     let Some(cron) = section.field("cron") else {
@@ -64,28 +67,31 @@ fn parse_deadline(field: &Field<'_>, report: &mut Report) -> Option<Millis> {
     Some(Millis::from(deadline))
 }
 
+/// Parses the labels of swarm-cronjob. `labels` are the values of `section`, which provides the positions for
+/// messages.
 fn parse_labels(
     section: &Field<'_>,
     labels: &BTreeMap<String, String>,
     report: &mut Report,
 ) -> Option<ScheduledJob> {
-    let find = |problem: &LabelProblem| section.as_object()?.field(&problem.label);
+    let find_label = |problem: &LabelProblem| section.as_object()?.field(&problem.label);
     match cronjob::parse(labels) {
         Ok(job) => {
             let CronJob { schedule, replicas, warning } = job?;
             if let Some(warning) = warning {
-                find(&warning).as_ref().unwrap_or(section).warn(report, &warning.message, warning.hint);
+                find_label(&warning).as_ref().unwrap_or(section).warn(report, &warning.message, warning.hint);
             }
             Some(ScheduledJob { schedule, replicas: Some(replicas) })
         }
         Err(error) => {
-            find(&error).as_ref().unwrap_or(section).error_hint(report, error.message, error.hint);
+            find_label(&error).as_ref().unwrap_or(section).error_hint(report, error.message, error.hint);
             None
         }
     }
 }
 
-/// Parses an expression and its time zone, which the expression may begin with.
+/// Parses a cron expression and its time zone. The zone comes from `zone`, or from a prefix of the expression
+/// such as `CRON_TZ=Europe/Berlin`.
 pub(super) fn parse_times(
     cron: &Field<'_>,
     zone: Option<&Field<'_>>,

@@ -1,4 +1,5 @@
-//! Parses a service.
+//! Parses a service. Most keys are handled by the sibling modules; this module calls them and parses the
+//! simple keys.
 
 use std::collections::BTreeSet;
 
@@ -70,14 +71,12 @@ pub(super) fn parse_service(
     let volumes = get_field("volumes")
         .map(|field| mounts::parse_mounts(&field, report, &mut targets, &declared.volumes))
         .unwrap_or_default();
-    let mut parse_files = |key, kind, declared, report: &mut Report| {
-        let field = get_field(key);
-        field
-            .map(|field| stored_files::parse_references(&field, kind, declared, &mut targets, report))
-            .unwrap_or_default()
-    };
-    let secrets = parse_files("secrets", FileKind::Secret, &declared.secrets, report);
-    let configs = parse_files("configs", FileKind::Config, &declared.configs, report);
+    let secrets = object.parse("secrets", report, |field, report| {
+        stored_files::parse_references(field, FileKind::Secret, &declared.secrets, &mut targets, report)
+    });
+    let configs = object.parse("configs", report, |field, report| {
+        stored_files::parse_references(field, FileKind::Config, &declared.configs, &mut targets, report)
+    });
     container.annotations = object.parse("annotations", report, Field::parse_pairs);
     container.block_io = object.parse("blkio_config", report, kernel_settings::parse_block_io);
     container.kernel_settings = kernel_settings::parse_kernel_settings(&object, &deploy.resources, report);
@@ -165,10 +164,11 @@ fn parse_process(service: &Object<'_>, container: &mut ContainerSpec, report: &m
     container.working_dir = service.parse("working_dir", report, parse_working_dir);
 }
 
+/// Parses `image`. `object` is `service` as a mapping.
 fn parse_image(service: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Option<String> {
     // An empty image name is an error, unlike an absent one.
     let Some(field) = object.raw_field("image") else {
-        // The image of a service with `build` is named after the service.
+        // A service with `build` needs no image: `parse_project` derives the name from project and service.
         if object.field("build").is_none() {
             service.error_hint(report, "the key image is missing", "add the image that the service runs");
         }
@@ -204,7 +204,7 @@ fn parse_published_ports(field: &Field<'_>, network: &NetworkMode, report: &mut 
     Vec::new()
 }
 
-/// Returns whether nodes prefer their own tasks.
+/// Parses `x-wharf-traffic`. Returns whether a node forwards connections to its own tasks, if it has any.
 fn parse_traffic(field: &Field<'_>, report: &mut Report) -> bool {
     field.parse_choice(report, &[("cluster", false), ("local", true)]).unwrap_or(false)
 }
@@ -217,8 +217,8 @@ fn parse_expose(field: &Field<'_>, report: &mut Report) -> Vec<String> {
         let (numbers, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
         let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
         let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
-        let range = number(first).zip(number(last)).is_some_and(|(first, last)| first <= last);
-        if range && matches!(protocol, "tcp" | "udp" | "sctp") {
+        let is_valid_range = number(first).zip(number(last)).is_some_and(|(first, last)| first <= last);
+        if is_valid_range && matches!(protocol, "tcp" | "udp" | "sctp") {
             ports.push(text);
         } else {
             item.warn(report, "has no effect", "write a port such as 80 or 53/udp");
@@ -272,7 +272,8 @@ fn parse_pull_policy(field: &Field<'_>, report: &mut Report) -> Option<PullPolic
 
 pub(super) fn parse_user(field: &Field<'_>, report: &mut Report) -> Option<String> {
     let user = field.parse_non_empty_text(report)?;
-    // Variables without a value can leave an empty user or group.
+    // `${UID}:${GID}` leaves `1000:` or `:` if variables have no value. The empty parts at the end are
+    // dropped.
     let user = user.trim_end_matches(':').to_owned();
     if user.is_empty() {
         return None;

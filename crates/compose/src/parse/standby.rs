@@ -11,6 +11,8 @@ use crate::report::Report;
 /// Key of the settings in a volume.
 pub(super) const KEY: &str = "x-wharf-standby";
 
+/// Parses the settings of `volume`. Their only key is `max_loss`, the longest time of writes that an
+/// automatic failover may lose.
 pub(super) fn parse_standby(
     field: &Field<'_>,
     volume: &Volume,

@@ -45,19 +45,21 @@ pub(super) fn parse_files(
         let object = field.parse_object(report);
         let file =
             object.and_then(|object| parse_file(&field, &object, key, kind, project, variables, report));
-        if let (FileKind::Config, Some(StoredFile { origin: Origin::Environment { value, .. }, .. })) =
-            (kind, &file)
+        // A config is not kept secret, so its content must not come from an encrypted variable.
+        if kind == FileKind::Config
+            && let Some(StoredFile { origin: Origin::Environment { value, .. }, .. }) = &file
         {
             session.encrypted.reject_mark(value, field.pos(), field.path(), report);
         }
         // An invalid entry is declared anyway, so that references to it cause no further errors.
-        let new_placeholder =
+        let create_dummy =
             || StoredFile { name: key.to_owned(), origin: Origin::External, labels: BTreeMap::new() };
-        files.insert(key.to_owned(), file.unwrap_or_else(new_placeholder));
+        files.insert(key.to_owned(), file.unwrap_or_else(create_dummy));
     }
     files
 }
 
+/// Parses the secret or config `key`. `object` is `field` as a mapping.
 fn parse_file(
     field: &Field<'_>,
     object: &Object<'_>,
@@ -70,10 +72,9 @@ fn parse_file(
     let external = object.field("external").map(|field| parse_external(&field, report)).unwrap_or_default();
     // `raw_field` also returns an empty text, which is valid as `content`.
     let content_sources = ["file", "environment", "content"].map(|name| object.raw_field(name));
-    let mut origins = content_sources.iter().flatten();
-    let first = origins.next();
-    let second = origins.next();
-    if let Some(second) = second {
+    let mut given_sources = content_sources.iter().flatten();
+    let first = given_sources.next();
+    if let Some(second) = given_sources.next() {
         second.error(report, "only one of file, environment and content can be set");
     }
     let origin = match (external.is_external, first) {
@@ -94,14 +95,14 @@ fn parse_file(
         let limit = kind.max_size() >> 10;
         return field.reject(report, format_args!("a {} can have at most {limit} KiB", kind.keyword()));
     }
-    let name = match (parse_name(object, kind.keyword(), report), external) {
-        (Some(name), _) | (None, External { name: Some(name), .. }) => name,
-        (None, External { is_external: true, .. }) => key.to_owned(),
-        (None, External { .. }) => {
+    let name = match parse_name(object, kind.keyword(), report).or(external.name) {
+        Some(name) => name,
+        None if external.is_external => key.to_owned(),
+        None => {
             let name = name_in_project(project, key);
-            // Both parts are valid, so the name can only be too long.
+            // The key is valid. If the project's name is valid too, the combination can only be too long.
             if is_valid_name(project) && !is_valid_name(&name) {
-                let message = format_args!("the name {name:?} is longer than 63 characters").to_string();
+                let message = format!("the name {name:?} is longer than 63 characters");
                 field.error_hint(report, message, "add a shorter one with the key name");
             }
             name
@@ -111,15 +112,17 @@ fn parse_file(
     Some(StoredFile { name, origin, labels })
 }
 
-/// Returns the default name of a secret or config, `PROJECT_KEY`. If that is too long in a preview (a
-/// temporary copy of a stack), the key is shortened: Wharf has chosen the preview's name, so the user could
-/// not avoid the error.
+/// Returns the default name of a secret or config, `PROJECT_KEY`.
+///
+/// In a preview (a temporary copy of a stack, recognised by `PREVIEW_MARK` in its name), a name that is too
+/// long is shortened to a prefix of the key and a hash. Wharf has chosen the preview's name, so the user
+/// could not avoid the error.
 fn name_in_project(project: &str, key: &str) -> String {
     let name = format!("{project}_{key}");
     if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
         return name;
     }
-    // FNV-1a keeps keys with the same beginning apart.
+    // An FNV-1a hash of the whole key keeps keys with the same prefix apart.
     let hash =
         key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     // Of the 63 characters of a name, the underscore takes 1 and the hash takes 8.
@@ -127,6 +130,7 @@ fn name_in_project(project: &str, key: &str) -> String {
     format!("{project}_{key:.kept$}{hash:08x}")
 }
 
+/// Parses the first of the keys `file`, `environment` and `content` that is set.
 fn parse_content_source(
     [file, environment, content]: &[Option<Field<'_>>; 3],
     variables: &Variables,
@@ -138,7 +142,7 @@ fn parse_content_source(
     if let Some(field) = environment {
         let variable = field.parse_non_empty_text(report)?;
         let Some(value) = variables.get(&variable).cloned() else {
-            let message = format_args!("the variable {variable:?} is not set").to_string();
+            let message = format!("the variable {variable:?} is not set");
             return field.reject_with_hint(report, message, "set it in the environment or in the file .env");
         };
         return Some(Origin::Environment { variable, value });
@@ -153,7 +157,7 @@ pub(super) struct External {
     pub(super) name: Option<String>,
 }
 
-/// Parses `external`, including the old form that contains the name.
+/// Parses `external`: a boolean, or the old form `{name: NAME}`.
 pub(super) fn parse_external(field: &Field<'_>, report: &mut Report) -> External {
     if !field.is_map() {
         return External { is_external: field.parse_boolean(report).unwrap_or(false), name: None };
@@ -162,11 +166,13 @@ pub(super) fn parse_external(field: &Field<'_>, report: &mut Report) -> External
     External { is_external: true, name: name.and_then(|name| name.parse_non_empty_text(report)) }
 }
 
-/// Parses the name in the cluster, if it is set.
+/// Parses the key `name`, the name in the cluster, if it is set. `what` is the kind of object, such as
+/// `volume`.
 pub(super) fn parse_name(object: &Object<'_>, what: &str, report: &mut Report) -> Option<String> {
     let field = object.field("name")?;
     let name = field.parse_text(report)?;
-    // A placeholder such as {{.Task.Slot}} is expanded for each task.
+    // Only the name of a volume may contain a placeholder such as {{.Task.Slot}}, which is expanded for each
+    // task.
     if is_valid_name(&name) || (what == "volume" && has_placeholder(&name)) {
         return Some(name);
     }

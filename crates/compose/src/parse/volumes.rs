@@ -20,40 +20,46 @@ pub(super) fn parse_volumes(
         let mut volume = Volume::named(format!("{project}_{key}"));
         let report = &mut session.report;
         if let Some(object) = field.parse_optional_object(report) {
-            let external = object.field("external").map(|field| stored_files::parse_external(&field, report));
-            let external = external.unwrap_or_default();
-            if external.is_external {
-                volume.external = true;
-                volume.name = external.name.unwrap_or_else(|| key.to_owned());
-                reject_with_external(
-                    &object,
-                    &["driver", "driver_opts", "labels", backup::KEY, standby::KEY],
-                    report,
-                );
-            }
-            if let Some(name) = stored_files::parse_name(&object, "volume", report) {
-                volume.name = name;
-            }
-            parse_driver(&object, &mut volume, report);
-            volume.labels = object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
-            volume.csi = object
-                .field(csi::VOLUME_KEY)
-                .and_then(|field| csi::parse_cluster_spec(&field, &volume, root, report));
-            volume.backup = object
-                .field(backup::KEY)
-                .and_then(|field| backup::parse_backup(&field, &volume, root, report));
-            volume.standby =
-                object.field(standby::KEY).and_then(|field| standby::parse_standby(&field, &volume, report));
+            parse_settings(&object, key, root, &mut volume, report);
         }
         volumes.insert(key.to_owned(), volume);
     }
     volumes
 }
 
+/// Parses the keys of the volume `key` into `volume`. `root` is the project, which declares the secrets.
+fn parse_settings(
+    object: &Object<'_>,
+    key: &str,
+    root: &Object<'_>,
+    volume: &mut Volume,
+    report: &mut Report,
+) {
+    let external = object.parse("external", report, stored_files::parse_external);
+    if external.is_external {
+        volume.external = true;
+        volume.name = external.name.unwrap_or_else(|| key.to_owned());
+        reject_with_external(object, &["driver", "driver_opts", "labels", backup::KEY, standby::KEY], report);
+    }
+    if let Some(name) = stored_files::parse_name(object, "volume", report) {
+        volume.name = name;
+    }
+    parse_driver(object, volume, report);
+    volume.labels = object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
+    // These sections come last, because they are checked against the name and the driver.
+    volume.csi =
+        object.field(csi::VOLUME_KEY).and_then(|field| csi::parse_cluster_spec(&field, volume, root, report));
+    volume.backup =
+        object.field(backup::KEY).and_then(|field| backup::parse_backup(&field, volume, root, report));
+    volume.standby =
+        object.field(standby::KEY).and_then(|field| standby::parse_standby(&field, volume, report));
+}
+
 fn parse_driver(object: &Object<'_>, volume: &mut Volume, report: &mut Report) {
     if let Some(field) = object.field("driver") {
         volume.driver = field.parse_text(report).filter(|driver| !driver.is_empty());
-        // Nodes create such volumes at their first use, as directories.
+        // A name with a placeholder yields a volume per task. Nodes create each one at its first use as a
+        // plain directory, so it cannot use a plugin.
         if volume.plugin().is_some() && has_placeholder(&volume.name) {
             field.error(report, "is not possible for a volume with a placeholder in its name");
         }

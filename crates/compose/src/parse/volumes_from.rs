@@ -45,12 +45,13 @@ pub(super) fn add_mounts(
             waiting.insert(name, sources);
         }
     }
-    // Each iteration handles the services whose sources are complete.
+    // Mounts are inherited transitively, so a service must wait until its sources have their own inherited
+    // mounts. Each iteration handles the services that have no waiting source, which is one level of a chain.
     for _ in 0..MAX_CHAIN {
-        let names: BTreeSet<String> = waiting.keys().map(|name| (*name).to_owned()).collect();
-        let (blocked, ready): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut waiting)
-            .into_iter()
-            .partition(|(_, sources)| sources.iter().any(|source| names.contains(&source.service)));
+        let waiting_names: BTreeSet<&str> = waiting.keys().copied().collect();
+        let is_waiting = |source: &VolumesFrom| waiting_names.contains(source.service.as_str());
+        let (blocked, ready): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut waiting).into_iter().partition(|(_, sources)| sources.iter().any(is_waiting));
         waiting = blocked;
         if ready.is_empty() {
             break;
@@ -61,7 +62,8 @@ pub(super) fn add_mounts(
             }
         }
     }
-    // Cycles are already reported as cyclic dependencies.
+    // A service that still waits is in a chain that is too long, or depends on a cycle. A cycle was already
+    // reported as a cyclic dependency, so this message is added only if there are no errors.
     if let Some((name, _)) = waiting.first_key_value()
         && !report.has_errors()
         && let Some((_, field)) = definitions.iter().find(|(member, _)| member == name)
@@ -70,6 +72,7 @@ pub(super) fn add_mounts(
     }
 }
 
+/// Parses `SERVICE`, `SERVICE:ro` or `SERVICE:rw`.
 fn parse_source(entry: &Field<'_>, report: &mut Report) -> Option<VolumesFrom> {
     let text = entry.parse_text(report)?;
     if text.starts_with(CONTAINER_PREFIX) {
@@ -93,6 +96,7 @@ fn inherit_mounts(
 ) {
     // A missing service was already reported, unless it is optional or has a `provider`.
     let Some(from) = services.get_mut(&source.service) else { return };
+    // Both services must mount the same volume, so each anonymous volume of the source gets a name first.
     for mount in &mut from.volumes {
         if let MountKind::Volume { source: anonymous @ None, .. } = &mut mount.kind {
             *anonymous = Some(declare_shared_volume(volumes, &from.name, &mount.target, project));
@@ -107,7 +111,8 @@ fn inherit_mounts(
     }
 }
 
-/// Declares a volume for the mount at `target` of a service, and returns its key.
+/// Declares a volume for the mount at `target` of a service, and returns its key. For `/var/data` of `db`,
+/// the key is `db-var-data`. If that key is taken or too long, it is `shared-NUMBER`.
 fn declare_shared_volume(
     volumes: &mut IndexMap<String, Volume>,
     service: &str,
@@ -116,7 +121,7 @@ fn declare_shared_volume(
 ) -> String {
     let directory: String = target.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     let mut key = format!("{service}{directory}");
-    // The volume's name in the cluster, which starts with the project's name, must be valid too.
+    // The length limit applies to the name in the cluster, `PROJECT_KEY`. `>=` accounts for the underscore.
     if volumes.contains_key(&key) || project.len() + key.len() >= MAX_NAME_LENGTH {
         key = (volumes.len()..)
             .map(|number| format!("shared-{number}"))

@@ -1,4 +1,7 @@
-//! Printed form of the settings for CSI.
+//! Printed form of the settings for the Container Storage Interface (CSI): `x-wharf-csi` of a service, and
+//! `x-cluster-spec` of a volume.
+//!
+//! `with` omits a value that is `None`, `with_set` a default value, and `with_section` an empty mapping.
 
 use wharf_cluster::model::{CsiDriver, CsiSpec, Topology};
 
@@ -16,13 +19,13 @@ impl Print for CsiSpec {
             .with_text("scope", Some(self.scope))
             .with_text("sharing", Some(self.sharing))
             .with_section("mount_volume", &mount);
-        let print_places = |places: &[Topology]| {
-            let print = |place| Mapping::default().with("segments", place);
-            (!places.is_empty()).then(|| places.iter().map(print).collect::<Vec<_>>())
+        let print_topologies = |topologies: &[Topology]| {
+            let print = |topology| Mapping::default().with("segments", topology);
+            (!topologies.is_empty()).then(|| topologies.iter().map(print).collect::<Vec<_>>())
         };
-        let places = Mapping::default()
-            .with("requisite", &print_places(&self.requisite))
-            .with("preferred", &print_places(&self.preferred));
+        let requirements = Mapping::default()
+            .with("requisite", &print_topologies(&self.requisite))
+            .with("preferred", &print_topologies(&self.preferred));
         let capacity = Mapping::default()
             .with_set("required_bytes", &self.required_bytes)
             .with_set("limit_bytes", &self.limit_bytes);
@@ -30,7 +33,7 @@ impl Print for CsiSpec {
             self.secrets.iter().map(|(key, name)| Mapping::default().with("key", key).with("secret", name));
         Mapping::default()
             .with("access_mode", &access)
-            .with_section("accessibility_requirements", &places)
+            .with_section("accessibility_requirements", &requirements)
             .with_section("capacity_range", &capacity)
             .with("secrets", &(!self.secrets.is_empty()).then(|| secrets.collect::<Vec<_>>()))
             .with_set("x-wharf-id", &self.existing_id)

@@ -1,4 +1,7 @@
-//! Printed form of the section `deploy`.
+//! Printed form of the section `deploy`, for `wharf config`.
+//!
+//! `with` omits a value that is `None`, `with_set` a default value, and `with_section` an empty mapping. The
+//! `_text` variants print the value as a string.
 
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{Affinity, Canary, Constraint, Preference, Reservation, Schedule};
@@ -41,9 +44,14 @@ impl Print for Deploy {
 
 impl Print for wharf_cluster::model::ScalePolicy {
     fn print(&self) -> Value {
-        let limits = Mapping::default().with("min", &self.min).with("max", &self.max);
-        let others = self.list_settings().into_iter().filter(|(key, _)| !matches!(*key, "min" | "max"));
-        others.fold(limits, |mapping, (key, value)| mapping.with(key, &value)).into()
+        // `list_settings` returns all values as text, so `min` and `max` are added separately, as numbers.
+        let mut mapping = Mapping::default().with("min", &self.min).with("max", &self.max);
+        for (key, value) in self.list_settings() {
+            if !matches!(key, "min" | "max") {
+                mapping = mapping.with(key, &value);
+            }
+        }
+        mapping.into()
     }
 }
 

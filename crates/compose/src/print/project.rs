@@ -1,4 +1,7 @@
-//! Printed form of a project, and of its networks, volumes, secrets and configs.
+//! Printed form of a project, and of its networks, volumes, secrets and configs, for `wharf config`.
+//!
+//! `with` omits a value that is `None`, `with_set` a default value, and `with_section` an empty mapping. The
+//! `_text` variants print the value as a string.
 
 use wharf_cluster::model::{BackupPolicy, MTU_OPTION, StandbyPolicy};
 

@@ -1,4 +1,7 @@
-//! Printed form of a service, in the long syntax.
+//! Printed form of a service in the long syntax, for `wharf config`.
+//!
+//! `with` omits a value that is `None`, and `with_set` a default value. The `_text` variants print the value
+//! as a string. `with_all` adds the keys of another mapping.
 
 use wharf_cluster::model::{
     ContainerSpec, Dependency, DeviceNode, HealthTest, Hook, ImagePolicy, NetworkUse, Seccomp, Ulimit,
@@ -89,15 +92,16 @@ fn print_isolation(service: &Service) -> Mapping {
         isolation.apparmor.as_ref().map(|name| format!("apparmor={name}")),
         isolation.has_unmasked_paths.then(|| "systempaths=unconfined".to_owned()),
     ];
-    let owner = |service: &Option<String>| service.as_ref().map(|name| format!("{SERVICE_PREFIX}{name}"));
+    let format_owner =
+        |service: &Option<String>| service.as_ref().map(|name| format!("{SERVICE_PREFIX}{name}"));
     // A namespace is either shared with a service or has a mode, so each key is added at most once.
     Mapping::default()
         .with_set("privileged", &isolation.privileged)
         .with_set("security_opt", &security.into_iter().flatten().collect::<Vec<_>>())
         .with_set_text("ipc", &isolation.ipc)
-        .with("ipc", &owner(&shared.ipc))
+        .with("ipc", &format_owner(&shared.ipc))
         .with_text("pid", isolation.host_pid.then_some("host"))
-        .with("pid", &owner(&shared.pid))
+        .with("pid", &format_owner(&shared.pid))
         .with_text("uts", isolation.host_uts.then_some("host"))
         .with_text("userns_mode", isolation.host_users.then_some("host"))
         .with_set_text("cgroup", &isolation.cgroup)
@@ -292,6 +296,7 @@ impl Print for Mount {
             .with_text("source", source)
             .with("target", &self.target)
             .with_set("read_only", &self.read_only)
+            // The section with the options has the name of the type.
             .with(kind, &options)
             .with_text("x-wharf-from", self.from.map(MountFrom::keyword))
             .into()

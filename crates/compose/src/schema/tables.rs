@@ -223,6 +223,7 @@ static HOOK: Shape = Shape {
 /// Keys of a service.
 pub(crate) static SERVICE: Shape = Shape { keys: &ALL_SERVICE_KEYS, unsupported: SERVICE_UNSUPPORTED };
 
+/// The keys below and those of `parse/kernel_settings.rs`, in alphabetical order.
 const ALL_SERVICE_KEYS: [Key; SERVICE_KEYS.len() + kernel_settings::KEYS.len()] =
     merge_keys(SERVICE_KEYS, kernel_settings::KEYS);
 

@@ -33,6 +33,7 @@ pub(super) fn parse_exec(
     Ok(ContainerSpec {
         exec_in: Some(target),
         command: Some(parse_command(labels.require("command")?)?),
+        // The command runs in the container of `target`, so the job needs no network of its own.
         network_mode: NetworkMode::None,
         ..parse_process(labels)?
     })
@@ -40,6 +41,7 @@ pub(super) fn parse_exec(
 
 /// Converts a `job-run` or a `job-service-run`: a new container for each run.
 pub(super) fn parse_run(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, LabelProblem> {
+    // Both settings refer to an existing container, which a new container on any node cannot use.
     if let Some((label, _)) = labels.take("container").or_else(|| labels.take("volumes-from")) {
         let hint = "declare the job as a service with deploy.x-wharf-schedule";
         return Err(LabelProblem::new(label, "is not supported", hint));
@@ -59,7 +61,9 @@ pub(super) fn parse_run(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, Lab
         None | Some("" | "bridge") => {}
         Some("host") => container.network_mode = NetworkMode::Host,
         Some("none") => container.network_mode = NetworkMode::None,
-        Some(name) => drop(container.networks.insert(name.to_owned(), NetworkUse::default())),
+        Some(name) => {
+            container.networks.insert(name.to_owned(), NetworkUse::default());
+        }
     }
     if let Some((label, list)) = labels.take("volume") {
         let mounts = split_list(list).into_iter().map(|text| parse_mount(label, &text));
@@ -112,18 +116,21 @@ fn parse_mount(label: &str, text: &str) -> Result<Mount, LabelProblem> {
         [source, target, "ro"] => (source, target, true),
         _ => return Err(invalid()),
     };
+    if !target.starts_with('/') {
+        return Err(invalid());
+    }
     let bind = |source: &str, create_host_path| MountKind::Bind {
         source: source.to_owned(),
         create_host_path,
         propagation: None,
         submounts: Submounts::Included,
     };
-    if !target.starts_with('/') {
-        return Err(invalid());
-    }
     let kind = if is_docker_socket(Path::new(source)) {
+        // The job gets Wharf's endpoint of Docker's API instead. The agent provides this socket, so no
+        // directory is created for it.
         bind(CLUSTER_SOCKET, false)
     } else if source.starts_with('/') {
+        // As with `docker run --volume`, a missing directory is created.
         bind(source, true)
     } else if source.starts_with(|c: char| c.is_ascii_alphanumeric()) && !source.contains('/') {
         MountKind::Volume { name: Some(source.to_owned()), nocopy: false, subpath: None }
