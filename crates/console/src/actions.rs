@@ -1,4 +1,5 @@
-//! Changes that the buttons of pages request.
+//! Executes actions: the changes that the buttons and forms of pages request. Each form is posted to the name
+//! of its action, such as `scale`. The gRPC API checks the visitor's permissions for each call.
 
 mod notifications;
 mod secrets;
@@ -28,7 +29,7 @@ use crate::{
 
 /// Reaction of the page to a finished action.
 pub(crate) enum Reply {
-    /// Replaces the elements that have the ids of these.
+    /// Each element of this HTML replaces the element of the page that has the same id.
     Show(Markup),
     /// Opens another page.
     Open(String),
@@ -41,7 +42,8 @@ impl Reply {
     }
 }
 
-/// Executes an action. `registry` is the registry of the visitor's context.
+/// Executes an action. `registry` is the preferred registry for short image names, from the client context
+/// (the saved connection) with which the visitor has opened the console.
 pub(crate) fn execute<'a>(
     visitor: &'a Visitor,
     action: &'a str,
@@ -62,8 +64,8 @@ pub(crate) fn execute<'a>(
         "volume-job" => Box::pin(volumes::start_job(visitor, form)),
         "list-copies" => Box::pin(volumes::list_copies(visitor, name)),
         "remove-volume" => Box::pin(volumes::remove(visitor, form)),
-        "add-secret" => Box::pin(secrets::store(visitor, form, false)),
-        "replace-secret" => Box::pin(secrets::store(visitor, form, true)),
+        "add-secret" => Box::pin(secrets::store(visitor, form, secrets::StoreMode::Create)),
+        "replace-secret" => Box::pin(secrets::store(visitor, form, secrets::StoreMode::Replace)),
         "remove-file" => Box::pin(secrets::remove(visitor, form)),
         "add-user" => Box::pin(users::add(visitor, form, registry)),
         "remove-user" => Box::pin(users::remove(visitor, name)),
@@ -86,6 +88,7 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             ProxyApiClient::new(visitor.transport.clone()).renew_site_certificate(request).await?;
             format!("Requesting a certificate for {name}.")
         }
+        // A source is a Git repository from which a stack is deployed.
         "deploy-source" => {
             visitor.source_api().deploy_source(SourceRequest { request_id, name: name.clone() }).await?;
             format!("Fetching the newest commit of {name}.")
@@ -105,6 +108,7 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             .await?;
             format!("Scaling {name} to {}.", count(replicas, "task"))
         }
+        // A restart of a job runs it, so both actions make the same call.
         "restart" | "run" => {
             api.restart_service(RestartServiceRequest { request_id, service: name.clone() }).await?;
             if action == "run" { format!("Running {name}.") } else { format!("Restarting {name}.") }
@@ -126,13 +130,15 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
                 node: name.clone(),
                 availability: availability.to_owned(),
             };
+            // The node's tasks that no other node can run. The change is made anyway, but its notice looks
+            // like an error.
             let stranded = api.set_availability(request).await?.into_inner().stranded;
-            let warnings = stranded.iter().map(|lost| {
+            let warnings = stranded.iter().map(|group| {
                 format!(
                     " No other node can run {} of {}: {}.",
-                    count(lost.tasks, "task"),
-                    lost.service,
-                    lost.reason
+                    count(group.tasks, "task"),
+                    group.service,
+                    group.reason
                 )
             });
             let text = format!("Node {name} is {availability}.{}", warnings.collect::<String>());

@@ -1,4 +1,4 @@
-//! Calls of the gRPC API in the name of a visitor.
+//! Calls of the gRPC API on behalf of a visitor, the user who has opened the console.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use wharf_proto::v1::{
     source_api_client::SourceApiClient,
 };
 
-/// Longest wait for nodes. A page is more important than the details that they know.
+/// Longest wait for details that only nodes know. After it, the page is shown without them.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
@@ -22,7 +22,7 @@ pub(crate) type Result<T> = std::result::Result<T, Status>;
 /// User of the console.
 #[derive(Clone)]
 pub struct Visitor {
-    /// Name for people.
+    /// Name of the user, for display.
     pub name: String,
     /// Roles. They select the pages and buttons that are offered. The API checks each call itself.
     pub rights: Rights,
@@ -60,7 +60,7 @@ impl Visitor {
         Ok(self.client().list(&request).await?)
     }
 
-    /// Returns the routes of a stack, or with an empty name of all that the visitor may see.
+    /// Returns the routes of a stack. If `stack` is empty, returns all routes that the visitor may see.
     pub(crate) async fn list_routes(&self, stack: &str) -> Result<Vec<v1::Route>> {
         let mut api =
             ProxyApiClient::new(self.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
@@ -71,7 +71,8 @@ impl Visitor {
         }
     }
 
-    /// Returns the problems of a stack with their causes, or with an empty name all that the visitor may see.
+    /// Returns the problems of a stack with their causes. If `stack` is empty, returns all problems that the
+    /// visitor may see.
     pub(crate) async fn list_problems(&self, stack: &str) -> Result<Vec<v1::Problem>> {
         Ok(wharf_client::problems::list_problems(&self.client(), stack).await?.problems)
     }

@@ -24,7 +24,7 @@ use maud::html;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Code, Status};
-use wharf_client::{ErrorKind, decryption::Keys};
+use wharf_client::{Client, ErrorKind, decryption::Keys};
 use wharf_cluster::access::Action;
 use wharf_proto::v1::StackSpec;
 
@@ -41,7 +41,7 @@ pub(crate) use images::pin_images;
 pub use process::{PARSER_COMMAND, run_parser};
 use process::{load_checked, parse_edit};
 
-/// Checks the text while the user types.
+/// Checks the text while the user types. A stored project comes from the cache in `recent`.
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let project =
         if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
@@ -49,6 +49,7 @@ pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     Ok(Reply::Show(render_findings(&draft.findings)))
 }
 
+/// Shows what the text would change. `registry` is the preferred registry for short image names.
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     Ok(Reply::Show(show_plan(visitor, prepare(visitor, form, registry).await?).await?))
 }
@@ -60,7 +61,8 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     if draft.has_errors() {
         return Ok(Reply::Show(render_errors(&draft.findings)));
     }
-    let changed = if hash_spec(&draft.spec) == form.get("fingerprint") {
+    // The cluster answers `Aborted` if the stack no longer has the version of the plan.
+    let changed_part = if hash_spec(&draft.spec) == form.get("fingerprint") {
         let applied = visitor.client().apply_stack(draft.spec.clone(), parse_number(form, "version")?).await;
         match applied.map_err(Status::from) {
             Ok(()) => return Ok(Reply::Open(link("stack", "name", &draft.spec.name))),
@@ -71,7 +73,7 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
         "The file or one of its images"
     };
     let notice = render_notice(Err(&format!(
-        "{changed} has changed since the plan. Nothing was applied. Check the new plan."
+        "{changed_part} has changed since the plan. Nothing was applied. Check the new plan."
     )));
     Ok(Reply::Show(html! { (show_plan(visitor, draft).await?) (notice) }))
 }
@@ -83,7 +85,8 @@ async fn parse(visitor: &Visitor, edit: &Edit) -> Result<Draft> {
     parse_edit(edit).await
 }
 
-/// Returns the stack with the digests of its images, or the errors in it.
+/// Parses the text, decrypts its secrets and pins its images to digests. Errors in the user's input are
+/// findings of the returned draft.
 async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Draft> {
     let client = visitor.client();
     let stack = form.get("stack");
@@ -104,24 +107,36 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
         ));
     }
     if draft.needs_key {
-        let mut loaded = load_checked(edit).await?;
-        match client.decrypt_stack(&mut loaded, &Keys::of_stack(&draft.spec.name)).await {
-            Ok(warnings) => draft.findings.extend(warnings.into_iter().map(Finding::warning)),
-            Err(error) if error.kind == ErrorKind::Invalid => {
-                draft.findings.push(Finding::error(error.message));
-            }
-            Err(error) => return Err(error.into()),
-        }
-        draft.spec = loaded.spec;
+        decrypt(&client, edit, &mut draft).await?;
     }
     if !draft.has_errors() {
         let findings = pin_images(visitor, &mut draft.spec, registry).await?;
         draft.findings.extend(findings);
+        // A service without a restart policy may now be considered done after exit code 0. Existing services
+        // keep restarting if their `deploy` has only Wharf's own keys.
         client.keep_restart_policies(&mut draft.spec, &draft.completing_services).await?;
     }
     Ok(draft)
 }
 
+/// Replaces the spec of `draft` by one in which the files that SOPS has encrypted are decrypted with the
+/// stack's keys.
+async fn decrypt(client: &Client, edit: Edit, draft: &mut Draft) -> Result<()> {
+    let mut loaded = load_checked(edit).await?;
+    match client.decrypt_stack(&mut loaded, &Keys::of_stack(&draft.spec.name)).await {
+        Ok(warnings) => draft.findings.extend(warnings.into_iter().map(Finding::warning)),
+        // A file is damaged, or no key fits.
+        Err(error) if error.kind == ErrorKind::Invalid => {
+            draft.findings.push(Finding::error(error.message));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    draft.spec = loaded.spec;
+    Ok(())
+}
+
+/// Asks the cluster for the plan, and renders it. If the cluster refuses the spec, renders the reason as a
+/// finding.
 async fn show_plan(visitor: &Visitor, mut draft: Draft) -> Result<maud::Markup> {
     if draft.has_errors() {
         return Ok(render_errors(&draft.findings));
@@ -144,6 +159,7 @@ async fn show_plan(visitor: &Visitor, mut draft: Draft) -> Result<maud::Markup> 
     })
 }
 
+/// Renders the findings, and an empty element that removes the previous plan from the page.
 fn render_errors(errors: &[Finding]) -> maud::Markup {
     html! { (render_findings(errors)) div #plan {} }
 }

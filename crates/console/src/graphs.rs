@@ -33,15 +33,17 @@ use crate::{
 /// Value, label and milliseconds of each choice of time. The first is the default.
 const RANGES: [(&str, &str, u64); 3] =
     [("hour", "Hour", HOUR), ("day", "Day", DAY), ("week", "Week", 7 * DAY)];
-/// Longest time for which a page waits.
+/// Longest time for which a page waits for measurements.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Age at which graphs are read again, and the age up to which they are shown meanwhile.
+/// Age at which a history is read again.
 const REFRESH_AGE: Duration = Duration::from_secs(15);
+/// Age up to which the old history is shown during that read.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Largest number of graphs that are kept.
 const MAX_CACHED: usize = 128;
 
-/// Number of steps from which the requests of all routes in an hour are added up.
+/// Largest number of points per route that `load_traffic` asks for. It only adds them up, so a few are
+/// enough.
 const TRAFFIC_POINTS: u32 = 13;
 
 /// Graphs of the open pages, oldest first.
@@ -129,7 +131,8 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
     }
 }
 
-/// Returns the sums of each route's requests in the last hour by its name, or `None` if they are not known.
+/// Returns the totals of each route's requests in the last hour, by the route's name. Returns `None` if the
+/// history is not read yet, has failed or is incomplete.
 pub(crate) async fn load_traffic(visitor: &Visitor) -> Option<BTreeMap<String, UsagePoint>> {
     let rights = visitor.rights.clone();
     let selection = Selection { rights, kind: Kind::Route, name: None, marked_service: None, millis: HOUR };
@@ -138,33 +141,42 @@ pub(crate) async fn load_traffic(visitor: &Visitor) -> Option<BTreeMap<String, U
     let mut sums = BTreeMap::<String, UsagePoint>::new();
     for series in &history.series {
         let sum = sums.entry(series.name.clone()).or_default();
-        series.points.iter().for_each(|point| sum.add(point));
+        for point in &series.points {
+            sum.add(point);
+        }
     }
     Some(sums)
 }
 
+/// Returns the cached history. If there is none yet, the call that starts the read waits briefly for it.
 async fn wait_for_history(visitor: &Visitor, selection: Selection) -> Answer {
-    let (mut answer, is_new) = request_graphs(visitor, selection);
-    if is_new {
-        // After a timeout, the next load of the page has it.
+    let HistoryRequest { mut answer, is_first_read } = request_graphs(visitor, selection);
+    if is_first_read {
+        // After a timeout, the read continues, and the next load of the page gets its result.
         let _ = timeout(PAGE_TIMEOUT, answer.changed()).await;
     }
     answer.borrow().clone()
 }
 
-/// Returns the latest history, and starts to read it if it is old. Also returns whether this is the first
-/// request for it.
-fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<Answer>, bool) {
+struct HistoryRequest {
+    answer: watch::Receiver<Answer>,
+    /// True if this request has started a read, and no older result can be shown meanwhile.
+    is_first_read: bool,
+}
+
+/// Returns the cache entry of a history. Starts a read in the background if the entry is missing or older
+/// than `REFRESH_AGE`.
+fn request_graphs(visitor: &Visitor, selection: Selection) -> HistoryRequest {
     let mut cache = CACHE.lock();
     cache.retain(|cached| cached.requested.elapsed() < MAX_AGE);
     let previous = match cache.iter().position(|cached| cached.selection == selection) {
         Some(index) if cache[index].requested.elapsed() < REFRESH_AGE => {
-            return (cache[index].answer.clone(), false);
+            return HistoryRequest { answer: cache[index].answer.clone(), is_first_read: false };
         }
         Some(index) => cache.remove(index).answer.borrow().clone(),
         None => None,
     };
-    let is_new = previous.is_none();
+    let is_first_read = previous.is_none();
     let (sender, answer) = watch::channel(previous);
     if cache.len() == MAX_CACHED {
         cache.remove(0);
@@ -178,7 +190,7 @@ fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<A
     tokio::spawn(async move {
         sender.send_replace(Some(Arc::new(read_history(&visitor, &selection).await)));
     });
-    (answer, is_new)
+    HistoryRequest { answer, is_first_read }
 }
 
 async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageHistory> {
@@ -188,6 +200,7 @@ async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageH
     let select = |kind: Kind, name: Option<&str>| UsageRequest {
         kind: kind.into(),
         names: Vec::from_iter(name.map(str::to_owned)),
+        // 0 asks for as many points as possible.
         points: if name.is_some() { 0 } else { TRAFFIC_POINTS },
         since: now.saturating_sub(selection.millis),
         ..UsageRequest::default()

@@ -30,8 +30,8 @@ pub(crate) fn render_age(millis: u64) -> Markup {
     render_time(millis, "age")
 }
 
-/// Renders milliseconds since the Unix epoch. The script shows them in the browser's time zone, in a format
-/// that it knows.
+/// Renders milliseconds since the Unix epoch, or nothing for 0. The script shows the time in the browser's
+/// time zone. `format` names one of its formats, such as `age` or `full`.
 pub(crate) fn render_time(millis: u64, format: &'static str) -> Markup {
     let time = i64::try_from(millis)
         .ok()
@@ -129,7 +129,8 @@ pub(crate) fn render_bar(part: u64, total: u64, tone: Option<Tone>) -> Markup {
     html! { progress class=[tone.map(Tone::name)] aria-hidden="true" max=(total.max(1)) value=(part) {} }
 }
 
-/// Returns the tone of a resource of which little is left.
+/// Returns the tone for a resource of which `part` of `total` is used, or `None` if enough is left or `total`
+/// is 0.
 pub(crate) fn judge_use(part: u64, total: u64) -> Option<Tone> {
     match part.saturating_mul(100).checked_div(total)? {
         FULL_PERCENT.. => Some(Tone::Bad),

@@ -42,7 +42,8 @@ type Input = SplitStream<Socket>;
 struct Output(SplitSink<Socket, Message>);
 
 impl Output {
-    /// Sends HTML. The end of the input shows that the browser has left, so a failure needs no handling here.
+    /// Sends HTML. A failure is ignored: it means that the browser has left, and the reader of `Input`
+    /// notices that too.
     async fn send(&mut self, html: Markup) {
         let _ = self.0.send(Message::text(html.into_string())).await;
     }
@@ -86,6 +87,7 @@ pub(crate) fn accept(
     Ok(response)
 }
 
+/// Runs `work` until it ends or the browser closes the WebSocket. Messages from the browser are discarded.
 async fn run_while_open(mut input: Input, work: impl Future<Output = ()>) {
     tokio::select! {
         () = work => {}

@@ -15,8 +15,10 @@ use crate::{
 /// Files of the page, which everybody may read.
 const PUBLIC_ASSETS: [&str; 3] = ["console.css", "icon.svg", "login.js"];
 
-/// Returns a file of the login page, if the request has a version as its query. Without a query, the file
-/// needs a login. Open pages make such a request to find out whether their session has ended.
+/// Returns a file of the login page, which needs no login. Returns `None` for all other requests.
+///
+/// The request must have a query, as the versioned links of pages do. Without a query, the same file needs a
+/// login. Open pages make such a request to find out whether their session has ended.
 #[must_use]
 pub fn serve_asset(uri: &Uri) -> Option<Response<Body>> {
     let name =
@@ -24,8 +26,8 @@ pub fn serve_asset(uri: &Uri) -> Option<Response<Body>> {
     find_asset(name).map(|(media_type, content)| create_asset_response(media_type, content))
 }
 
-/// Returns the page, with the reason of a refusal if a reason is known. After a login at a provider, the
-/// browser gets `page`.
+/// Returns the login page. It shows the reason of `refusal`, and a button for each of the identity
+/// `providers`. After a login at a provider, the browser is sent to `page`.
 #[must_use]
 pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) -> Response<Body> {
     let link_provider = |name: &str| {
@@ -54,6 +56,8 @@ pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) ->
                         @if let Some(reason) = refusal.map(Status::message).filter(|reason| !reason.is_empty()) {
                             p .reason role="alert" { (reason) }
                         }
+                        // `login.js` fills in and shows this form if the address contains a one-time login
+                        // link.
                         form #link method="post" action="/login" hidden {
                             input type="hidden" name="link";
                             button .primary { "Log in with this link" }
@@ -72,7 +76,7 @@ pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) ->
         }
     };
     let mut response = create_page(refusal.map_or(StatusCode::OK, choose_status), html);
-    // Loading the page again would repeat a step of the login.
+    // `create_page` lets some error pages reload themselves, but that would repeat a step of the login.
     response.headers_mut().remove(header::REFRESH);
     response
 }

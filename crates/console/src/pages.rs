@@ -37,9 +37,10 @@ pub(crate) struct View {
     /// Address of its entry in the navigation; empty for an error.
     pub(crate) section: &'static str,
     pub(crate) content: Markup,
-    /// Script of a page that is not simply loaded again.
+    /// Script of a page that updates itself in its own way, such as the shell. Without one, the page is
+    /// loaded again after each change.
     pub(crate) script: Option<&'static str>,
-    /// Objects whose changes concern the page.
+    /// Requests for the objects whose changes cause a new load of the page.
     pub(crate) watches: Vec<GetRequest>,
     /// Ids of the tasks whose CPU and memory it shows.
     pub(crate) measured: Vec<String>,
@@ -105,6 +106,7 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
         "images" => Box::pin(stores::load_images(visitor, filter)),
         "users" => Box::pin(access::load_users(visitor, filter)),
         "audit" => Box::pin(access::load_audit(visitor, query)),
+        // `PAGES` describes the generic lists of other kinds of objects.
         address => match PAGES.iter().find(|page| page.address == address) {
             Some(page) if page.kinds.contains(&Kind::Secret) => {
                 Box::pin(secrets::load(visitor, page, filter))

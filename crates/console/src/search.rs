@@ -14,11 +14,11 @@ use crate::{
     route::link,
 };
 
-/// Largest number of results. For others, people type on.
+/// Largest number of results that are shown. To see others, the user has to refine the search.
 const MAX_RESULTS: usize = 20;
 /// Largest number of words of a search or a filter that count.
 const MAX_WORDS: usize = 8;
-/// Kinds besides services, tasks and accounts.
+/// Kinds that every search lists. Services, tasks and accounts have their own requests.
 const KINDS: [Kind; 9] = [
     Kind::Stack,
     Kind::Node,
@@ -83,7 +83,8 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
     if visitor.rights.is_admin() {
         requests.push(list_request(Kind::Account));
     }
-    // There can be a million tasks, so only a whole name or id finds one.
+    // There can be a million tasks, so they are not listed. One is looked up only if the text is its whole
+    // ID, or looks like its whole name, `STACK/SERVICE.SLOT`.
     if text.parse::<TaskId>().is_ok() || text.split_once('/').is_some_and(|(_, rest)| rest.contains('.')) {
         requests.push(GetRequest { names: vec![text.to_owned()], ..list_request(Kind::Task) });
     }
@@ -92,8 +93,9 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
         visitor.get::<Object>(GetRequest { brief: true, ..list_request(Kind::Service) }),
         join_all(others)
     );
-    // The services show whether the cluster answers. Other requests also fail for an unknown task, or for a
-    // kind that the leader does not have yet.
+    // Only a failure to list the services fails the search, because it means that the cluster does not
+    // answer. The other requests can also fail for an unknown task, or for a kind that the leader does not
+    // have yet.
     let others = others.into_iter().filter_map(Result::ok).flatten();
     Ok(others.chain(services?).collect())
 }
@@ -101,6 +103,7 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
 fn describe(found: Object) -> Option<Entry> {
     let name = found.name();
     let own_page = |page| link(page, "name", &name);
+    // An object without a page of its own leads to its list, filtered by its name.
     let list = |page| link(page, "filter", &name);
     let entry = |kind: &str, detail: String, address: String| Entry {
         kind: kind.to_owned(),
@@ -140,6 +143,8 @@ fn select_matches(mut entries: Vec<Entry>, words: &[String]) -> Vec<Entry> {
     });
     entries.sort_by_cached_key(|entry| {
         let name = entry.name.to_lowercase();
+        // A lower rank is better: the whole name, the name without its stack, a prefix, any part of the name,
+        // or only the kind or detail.
         let rank = |word: &String| match word.as_str() {
             word if name == word => 0,
             word if name.rsplit('/').next() == Some(word) => 1,

@@ -1,4 +1,5 @@
-//! Answers the requests of browsers.
+//! Answers the HTTP requests of browsers. The caller has already authenticated the visitor. A plain GET reads
+//! a page or a file, a GET with `Upgrade` opens the WebSocket of a page, and a POST executes an action.
 
 use futures::TryStreamExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -115,6 +116,7 @@ async fn download_logs(visitor: &Visitor, query: &Fields) -> Result<Response<Bod
 
 async fn post(visitor: &Visitor, route: &Route, request: Request<Incoming>) -> Result<Reply> {
     let (head, body) = request.into_parts();
+    // `wharf console` sends the registry that its user prefers for short image names.
     let registry =
         head.headers.get(wharf_proto::CONTEXT_REGISTRY_HEADER).and_then(|value| value.to_str().ok());
     let body = Limited::new(body, MAX_FORM_BYTES).collect().await;
@@ -129,7 +131,9 @@ pub(crate) fn respond_to_action(result: Result<Reply>) -> Response<Body> {
         Ok(Reply::Show(parts)) => create_page(StatusCode::OK, parts),
         Ok(Reply::Open(page)) => {
             let mut response = create_page(StatusCode::OK, Markup::default());
-            response.headers_mut().extend(HeaderValue::try_from(page).ok().map(|page| (NEXT_PAGE, page)));
+            if let Ok(page) = HeaderValue::try_from(page) {
+                response.headers_mut().insert(NEXT_PAGE, page);
+            }
             response
         }
         Err(status) => create_page(choose_status(&status), render_notice(Err(status.message()))),
@@ -154,6 +158,7 @@ pub(crate) fn create_page(status: StatusCode, html: Markup) -> Response<Body> {
 fn create_response(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
+    // The failure is probably temporary, so the browser loads the page again after 5 seconds.
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::REFRESH, HeaderValue::from_static("5"));
     }

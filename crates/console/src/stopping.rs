@@ -1,11 +1,19 @@
-//! Decides what stopping and starting a stack does to its services. The cluster has no such state: a stopped
-//! service has no replicas or a suspended schedule, and a label stores its previous setting. The next apply
-//! of its file removes the label.
+//! Decides what stopping and starting a stack does to its services. The cluster has no state "stopped".
+//! Instead, a stop changes the spec of each service, and stores the former setting in a label:
+//!
+//! ```text
+//! service                change                   value of the label
+//! with a schedule        schedule is suspended    "schedule"
+//! replicated             replicas = 0             former replicas
+//! job with parameters    completions = 0          former completions
+//! ```
+//!
+//! A start undoes the change. The next apply of the stack's file also removes the label.
 
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::v1::{Service, ServiceSpec, service_spec::Mode};
 
-/// Label of a stopped service, with its former number of replicas or [`SCHEDULE`].
+/// Label of a stopped service, with its former number of replicas or completions, or with [`SCHEDULE`].
 const STOPPED_LABEL: &str = "wharf.stopped";
 const SCHEDULE: &str = "schedule";
 /// Label that is `True` for the containers of `docker compose run`.
@@ -18,47 +26,28 @@ pub(crate) enum Switch {
 }
 
 impl Switch {
-    /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule or
-    /// parameters is left alone, because a change would run it again.
+    /// Returns the next spec of a service, or `None` if it stays as it is. Global services stay as they are.
+    /// So does a job without a schedule or parameters, because a change would run it again.
     pub(crate) fn change_spec(self, service: &Service) -> Option<ServiceSpec> {
+        // `RUN_STACK` collects the containers that were started without a Compose file.
         if service.removing || service.stack == RUN_STACK {
             return None;
         }
         let mut spec = service.spec.clone()?;
-        let former_setting = spec.labels.remove(STOPPED_LABEL);
-        // An autoscaled service is stopped even if it has no replicas now, or a request could wake it.
-        let is_scaling = spec.scale.is_some_and(|policy| !policy.suspended);
-        let has_queue = !spec.parameters.is_empty();
-        // Each arm changes the spec, and returns the new value of the label.
-        let label = match (self, &mut spec.schedule, &mut spec.mode) {
-            (Switch::Stop, Some(schedule), _) if !schedule.suspended => {
-                schedule.suspended = true;
-                Some(SCHEDULE.to_owned())
+        match self {
+            Switch::Stop => {
+                let former_setting = stop_spec(&mut spec)?;
+                spec.labels.insert(STOPPED_LABEL.to_owned(), former_setting);
             }
-            (Switch::Stop, None, Some(Mode::Replicated(mode))) if mode.replicas > 0 || is_scaling => {
-                Some(std::mem::take(&mut mode.replicas).to_string())
+            Switch::Start => {
+                let former_setting = spec.labels.remove(STOPPED_LABEL)?;
+                spec = start_spec(spec, &former_setting)?;
             }
-            (Switch::Start, Some(schedule), _) if schedule.suspended && former_setting.is_some() => {
-                schedule.suspended = false;
-                None
-            }
-            (Switch::Start, None, Some(Mode::Replicated(mode))) if mode.replicas == 0 => {
-                mode.replicas = former_setting?.parse().ok()?;
-                None
-            }
-            (Switch::Stop, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions > 0 => {
-                Some(std::mem::take(&mut mode.completions).to_string())
-            }
-            (Switch::Start, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions == 0 => {
-                mode.completions = former_setting?.parse().ok()?;
-                None
-            }
-            _ => return None,
-        };
+        }
+        // Autoscaling must not start a stopped service.
         if let Some(policy) = &mut spec.scale {
             policy.suspended = self == Switch::Stop;
         }
-        spec.labels.extend(label.map(|label| (STOPPED_LABEL.to_owned(), label)));
         Some(spec)
     }
 
@@ -68,12 +57,55 @@ impl Switch {
         if is_declared {
             self.change_spec(service).is_some()
         } else {
-            is_lasting_container(service) && (service.running > 0) == (self == Switch::Stop)
+            let would_change = match self {
+                Switch::Stop => service.running > 0,
+                Switch::Start => service.running == 0,
+            };
+            is_lasting_container(service) && would_change
         }
     }
 }
 
-/// Returns whether this is a container that `docker compose stop` and `start` would include.
+/// Changes a spec so that its service stops, and returns the value for [`STOPPED_LABEL`]. Returns `None` if
+/// there is nothing to stop.
+fn stop_spec(spec: &mut ServiceSpec) -> Option<String> {
+    // An autoscaled service is stopped even if it has no replicas now, because a request could wake it.
+    let is_autoscaled = spec.scale.is_some_and(|policy| !policy.suspended);
+    let has_parameters = !spec.parameters.is_empty();
+    match (&mut spec.schedule, &mut spec.mode) {
+        (Some(schedule), _) if !schedule.suspended => {
+            schedule.suspended = true;
+            Some(SCHEDULE.to_owned())
+        }
+        (None, Some(Mode::Replicated(mode))) if mode.replicas > 0 || is_autoscaled => {
+            Some(std::mem::take(&mut mode.replicas).to_string())
+        }
+        (None, Some(Mode::ReplicatedJob(mode))) if has_parameters && mode.completions > 0 => {
+            Some(std::mem::take(&mut mode.completions).to_string())
+        }
+        _ => None,
+    }
+}
+
+/// Undoes [`stop_spec`]. Returns `None` if somebody has changed the setting since the stop, or if the label's
+/// value is invalid.
+fn start_spec(mut spec: ServiceSpec, former_setting: &str) -> Option<ServiceSpec> {
+    let has_parameters = !spec.parameters.is_empty();
+    match (&mut spec.schedule, &mut spec.mode) {
+        (Some(schedule), _) if schedule.suspended => schedule.suspended = false,
+        (None, Some(Mode::Replicated(mode))) if mode.replicas == 0 => {
+            mode.replicas = former_setting.parse().ok()?;
+        }
+        (None, Some(Mode::ReplicatedJob(mode))) if has_parameters && mode.completions == 0 => {
+            mode.completions = former_setting.parse().ok()?;
+        }
+        _ => return None,
+    }
+    Some(spec)
+}
+
+/// Returns whether this is a container that `docker compose stop` and `start` would include: a standalone
+/// container (only those have a `lifecycle`) that is not from `docker compose run`.
 pub(crate) fn is_lasting_container(service: &Service) -> bool {
     let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
     container.is_some_and(|container| {

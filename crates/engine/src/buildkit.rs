@@ -124,7 +124,8 @@ pub(crate) async fn route(engine: &Arc<Engine>, mut call: Call) -> Reply {
     Ok(response)
 }
 
-/// Returns the connection of a request that asks for [`PROTOCOL`].
+/// Checks that a request asks for an upgrade to [`PROTOCOL`], and returns the future of the upgraded
+/// connection.
 fn take_connection(call: &mut Call) -> Result<OnUpgrade, ApiError> {
     let protocol = call.headers.get(UPGRADE).and_then(|protocol| protocol.to_str().ok()).unwrap_or_default();
     if protocol != PROTOCOL {

@@ -1,5 +1,8 @@
 //! Builds the tree of [`Node`]s of a Compose file from the events of the YAML parser. Handles anchors, merge
-//! keys, duplicate keys and limits.
+//! keys (`<<`), tags and duplicate keys.
+//!
+//! Aliases let a small file expand to a huge tree. So the depth is limited, and each node and each copy is
+//! charged to a `Budget`.
 
 use std::collections::BTreeMap;
 
@@ -111,17 +114,21 @@ impl<'input> Builder<'_, 'input> {
         }
     }
 
-    /// Returns a non-breaking space that may have caused the error at `error`. After a colon or dash, it
-    /// turns its line into plain text, which the parser notices only in one of the next lines.
+    /// Returns the position of a non-breaking space that may have caused the error at `error`.
+    ///
+    /// In the line of the error, any such space is suspect. In the lines before it, only one after a colon or
+    /// dash is: it turns its line into plain text, which the parser notices only in one of the next lines.
     fn find_non_breaking_space(&self, error: Pos) -> Option<Pos> {
-        let find = |line: usize, text: &str| {
+        let find_in_line = |line: usize, text: &str| {
             self.report.locate(Pos { line, column: 1, ..error }, text, 0).filter(|found| found.line == line)
         };
-        let mut earlier = (error.line.saturating_sub(MAX_LINES_TO_CAUSE)..error.line).rev();
-        find(error.line, "\u{a0}").or_else(|| {
-            let mark = earlier.find_map(|line| find(line, ":\u{a0}").or_else(|| find(line, "-\u{a0}")))?;
-            Some(Pos { column: mark.column + 1, ..mark })
-        })
+        if let Some(space) = find_in_line(error.line, "\u{a0}") {
+            return Some(space);
+        }
+        let mut earlier_lines = (error.line.saturating_sub(MAX_LINES_TO_CAUSE)..error.line).rev();
+        let colon_or_dash = earlier_lines
+            .find_map(|line| find_in_line(line, ":\u{a0}").or_else(|| find_in_line(line, "-\u{a0}")))?;
+        Some(Pos { column: colon_or_dash.column + 1, ..colon_or_dash })
     }
 
     fn pos(&self, span: &Span) -> Pos {
@@ -155,12 +162,11 @@ impl<'input> Builder<'_, 'input> {
                 // One unit for every 32 bytes, as in `Node::weight`.
                 self.charge_budget(text.len() / 32, pos)?;
                 let mut text = text.into_owned();
-                // The parser adds a line break if the last block of the file has none.
+                // The parser adds a line break to a block scalar that ends the file without one. Remove it,
+                // so that the value is what the file contains.
                 let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-                if is_block
-                    && self.unterminated_end.is_some_and(|end| span.end.index() >= end)
-                    && text.ends_with('\n')
-                {
+                let ends_unterminated_file = self.unterminated_end.is_some_and(|end| span.end.index() >= end);
+                if is_block && ends_unterminated_file && text.ends_with('\n') {
                     text.pop();
                 }
                 NodeWithHeight { node: Node::new(pos, new_scalar(text, style, tag)), height: 0 }
@@ -177,7 +183,7 @@ impl<'input> Builder<'_, 'input> {
             // The caller passes only events that start a node.
             _ => NodeWithHeight { node: Node::new(pos, Value::Null), height: 0 },
         };
-        if let ScalarTag::Merge(tag) = tag {
+        if let NodeTag::Merge(tag) = tag {
             result.node.tag = tag;
         }
         if let Some(id) = anchor {
@@ -225,13 +231,13 @@ impl<'input> Builder<'_, 'input> {
             if matches!(event, Event::SequenceEnd) {
                 return Ok(NodeWithHeight { node: Node::new(pos, Value::List(items)), height: height + 1 });
             }
-            let pos = self.pos(&span);
+            let item_pos = self.pos(&span);
             let mut item = self.read_node(event, span, depth + 1)?;
             if matches!(item.node.value, Value::List(_)) {
                 // No key accepts a list inside a list, so a later step reports an error for the inner list.
                 // If the inner list comes from an alias, the error must name the line of the alias, and not
                 // the line of the anchor.
-                item.node.pos = pos;
+                item.node.pos = item_pos;
             }
             if item.node.tag != MergeTag::None {
                 self.report.error(item.node.pos, "!reset and !override apply only to the value of a key");
@@ -244,6 +250,7 @@ impl<'input> Builder<'_, 'input> {
 
     fn read_map(&mut self, pos: Pos, depth: usize) -> Result<NodeWithHeight, Aborted> {
         let mut map = Map::new();
+        // The value of the key `<<`, and the position of that key.
         let mut merged = None;
         let mut height = 0;
         loop {
@@ -284,6 +291,7 @@ impl<'input> Builder<'_, 'input> {
 
     fn report_duplicate_merge(&mut self, pos: Pos, first: Pos) {
         let message = format!("duplicate key \"<<\", first used in line {}", first.line);
+        // Returns `base` for the line `<<: *base`, so that the hint can show the user's names.
         let alias = |pos: Pos| -> Option<String> {
             let (_, after) = self.report.line(pos)?.split_once('*')?;
             Some(after.chars().take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-')).collect())
@@ -332,21 +340,21 @@ impl<'input> Builder<'_, 'input> {
         }
     }
 
-    fn parse_tag(&mut self, tag: Option<&Tag>, pos: Pos) -> ScalarTag {
-        let Some(tag) = tag else { return ScalarTag::Implied };
+    fn parse_tag(&mut self, tag: Option<&Tag>, pos: Pos) -> NodeTag {
+        let Some(tag) = tag else { return NodeTag::Implied };
         match (tag.core_suffix(), tag.handle(), tag.suffix()) {
-            (Some("str"), ..) => ScalarTag::Text,
-            (Some("null"), ..) => ScalarTag::Null,
+            (Some("str"), ..) => NodeTag::Text,
+            (Some("null"), ..) => NodeTag::Null,
             // Standard tags of YAML, such as !!merge.
-            (Some(_), ..) | (None, "tag:yaml.org,2002:", _) => ScalarTag::Implied,
+            (Some(_), ..) | (None, "tag:yaml.org,2002:", _) => NodeTag::Implied,
             // A single `!` marks a string.
-            (None, "", "!") | (None, "!", "") => ScalarTag::Text,
-            (None, "!", "reset") => ScalarTag::Merge(MergeTag::Reset),
-            (None, "!", "override") => ScalarTag::Merge(MergeTag::Override),
+            (None, "", "!") | (None, "!", "") => NodeTag::Text,
+            (None, "!", "reset") => NodeTag::Merge(MergeTag::Reset),
+            (None, "!", "override") => NodeTag::Merge(MergeTag::Override),
             _ => {
                 let hint = "Compose files support the tags !reset and !override";
                 self.report.error_hint(pos, format!("unknown tag {}", tag.original()), hint);
-                ScalarTag::Implied
+                NodeTag::Implied
             }
         }
     }
@@ -354,7 +362,7 @@ impl<'input> Builder<'_, 'input> {
 
 /// Meaning of a node's tag.
 #[derive(Clone, Copy)]
-enum ScalarTag {
+enum NodeTag {
     /// The type results from the content.
     Implied,
     Text,
@@ -363,12 +371,12 @@ enum ScalarTag {
     Merge(MergeTag),
 }
 
-fn new_scalar(text: String, style: ScalarStyle, tag: ScalarTag) -> Value {
+fn new_scalar(text: String, style: ScalarStyle, tag: NodeTag) -> Value {
     let is_plain = style == ScalarStyle::Plain;
     match tag {
-        ScalarTag::Null => Value::Null,
-        ScalarTag::Text => Value::Scalar(Scalar { text, style: Style::Text }),
-        ScalarTag::Implied | ScalarTag::Merge(_) => {
+        NodeTag::Null => Value::Null,
+        NodeTag::Text => Value::Scalar(Scalar { text, style: Style::Text }),
+        NodeTag::Implied | NodeTag::Merge(_) => {
             if is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
                 Value::Null
             } else {

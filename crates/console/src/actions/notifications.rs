@@ -14,7 +14,8 @@ use crate::{
     route::Fields,
 };
 
-/// Sets a silence, or ends it with 0 hours.
+/// Sets a silence, which suppresses the notifications about a problem, a stack or a node for some hours. With
+/// 0 hours, it ends the silence.
 pub(super) async fn set_silence(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let hours: u64 = parse_number(form, "hours")?;
     let [problem, stack, node] = ["problem", "stack", "node"].map(|name| form.get(name).trim().to_owned());

@@ -11,8 +11,17 @@ use crate::{
     route::Fields,
 };
 
-/// Creates a secret, or with `replace` gives an existing one a new value.
-pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Result<Reply> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoreMode {
+    /// Fails if the secret exists.
+    Create,
+    /// Gives an existing secret a new value, and keeps its labels.
+    Replace,
+}
+
+/// Creates a secret or replaces its value.
+pub(super) async fn store(visitor: &Visitor, form: &Fields, mode: StoreMode) -> Result<Reply> {
+    let replace = mode == StoreMode::Replace;
     let name = form.get("name").trim();
     let stack = form.get("stack").trim();
     // Some browsers end the lines of a text area with CRLF.
@@ -25,6 +34,7 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Re
     } else {
         Default::default()
     };
+    // The label assigns the secret to a stack, so that the roles in this stack apply to it.
     if !stack.is_empty() {
         labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
     }
@@ -37,7 +47,7 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Re
         replace,
     };
     visitor.api().store_file(request).await.map_err(|status| match status.code() {
-        // The cluster's message names an option of `wharf`.
+        // The cluster's message suggests a command-line option, which does not help in the console.
         Code::AlreadyExists => Status::already_exists(format!(
             "there is already a secret {name}; choose another name, or replace it"
         )),

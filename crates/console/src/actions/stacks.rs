@@ -22,37 +22,63 @@ use crate::{
 
 /// Stops or starts the services of a stack, or the containers of a project of Docker Compose.
 pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Result<Reply> {
-    // The version is read before the services, so that a change in between is detected.
+    // The stack's version is read before the services, so that `apply_changes` detects a change in between.
     let stack: Stack = visitor.find(Kind::Stack, name).await?;
+    // `by_owner` includes the containers that name the stack only in a label.
     let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..list_request(Kind::Service) };
     let services: Vec<Service> = visitor.get(scope.clone()).await?;
+    // An undeclared stack has no Compose file in the cluster. It consists of standalone containers, such as
+    // those of `docker compose`.
     if stack.undeclared {
-        // The stack consists of standalone containers of `docker compose`. Stop or start each container.
         let tasks: Vec<Task> =
             visitor.get(GetRequest { kind: Kind::Task.into(), all: true, ..scope }).await?;
-        let is_chosen = |task: &&Task| {
-            services.iter().any(|service| service.id == task.service_id && is_lasting_container(service))
-        };
-        let calls: Vec<_> =
-            tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch)).collect();
-        for result in join_all(calls).await {
-            result?;
-        }
+        switch_containers(visitor, &services, &tasks, switch).await?;
     } else {
-        // The stack has a Compose file. Change the specs of its services.
-        let changed = services.iter().filter_map(|service| {
-            Some((service.name.split_once('/')?.1.to_owned(), switch.change_spec(service)?))
-        });
-        let changes = StackSpec { name: stack.name, services: changed.collect(), ..StackSpec::default() };
-        if !changes.services.is_empty() {
-            visitor.client().check_stack_level(&changes).await?;
-            apply_changes(visitor, changes, stack.version).await?;
-        }
+        switch_services(visitor, stack, &services, switch).await?;
     }
     Ok(Reply::done(&match switch {
         Switch::Stop => format!("Stopping {name}."),
         Switch::Start => format!("Starting {name}."),
     }))
+}
+
+/// Changes the specs of a stack's services so that they stop or start (see `stopping.rs`).
+async fn switch_services(
+    visitor: &Visitor,
+    stack: Stack,
+    services: &[Service],
+    switch: Switch,
+) -> Result<()> {
+    let changed = services.iter().filter_map(|service| {
+        let (_, short_name) = service.name.split_once('/')?;
+        Some((short_name.to_owned(), switch.change_spec(service)?))
+    });
+    let changes = StackSpec { name: stack.name, services: changed.collect(), ..StackSpec::default() };
+    if changes.services.is_empty() {
+        return Ok(());
+    }
+    // A controller with a lower feature level would silently drop the settings that it does not know.
+    visitor.client().check_stack_level(&changes).await?;
+    apply_changes(visitor, changes, stack.version).await
+}
+
+/// Stops or starts standalone containers concurrently, except for those of `docker compose run`. Each
+/// container is represented by one of `services` and its task.
+async fn switch_containers(
+    visitor: &Visitor,
+    services: &[Service],
+    tasks: &[Task],
+    switch: Switch,
+) -> Result<()> {
+    let is_chosen = |task: &&Task| {
+        services.iter().any(|service| service.id == task.service_id && is_lasting_container(service))
+    };
+    let calls: Vec<_> =
+        tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch)).collect();
+    for result in join_all(calls).await {
+        result?;
+    }
+    Ok(())
 }
 
 async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Result<()> {
@@ -63,7 +89,8 @@ async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Res
     let mut session = visitor.client().interact(&task.id, what).await?;
     while let Some(frame) = session.frames.next().await? {
         match frame {
-            // A stop returns the exit code of the container's process.
+            // After a stop, the code is the exit code of the container's process, so every value means
+            // success.
             Frame::Ended(ended) if ended.code == 0 || switch == Switch::Stop => return Ok(()),
             Frame::Ended(ended) => {
                 return Err(Status::failed_precondition(format!("{}: {}", task.name, ended.message)));
@@ -80,10 +107,12 @@ pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     Ok(Reply::Open("stacks".to_owned()))
 }
 
-/// Does what `wharf update --image` does.
+/// Changes the image of a service, as `wharf update --image` does. `registry` is the preferred registry for a
+/// short image name.
 pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let name = form.get("name");
     let image = form.get("image").trim();
+    // `RUN_STACK` collects the containers that were started without a Compose file.
     let (stack, short_name) = name
         .split_once('/')
         .filter(|(stack, _)| *stack != RUN_STACK)
@@ -94,19 +123,20 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
     }
     let version = visitor.find::<Stack>(Kind::Stack, stack).await?.version;
     let service: Service = visitor.find(Kind::Service, name).await?;
-    let current = service_image(&service);
+    let current_image = service_image(&service);
     let services = [(short_name.to_owned(), service.spec.unwrap_or_default())].into();
     let mut changes = StackSpec { name: stack.to_owned(), services, ..StackSpec::default() };
     for found in wharf_client::images::list_images(&mut changes) {
         image.clone_into(&mut found.container.image);
     }
+    // Resolve the tag to a digest, so that the comparison below also notices a new image under the same tag.
     let findings = compose::pin_images(visitor, &mut changes, registry).await?;
     if let Some(error) = findings.iter().find(|finding| finding.is_error) {
         return Err(Status::failed_precondition(format!("{}; nothing was changed", error.message)));
     }
     let pinned =
         wharf_client::images::list_images(&mut changes).pop().map(|found| found.container.image.clone());
-    let mut text = match pinned.filter(|pinned| *pinned != current) {
+    let mut text = match pinned.filter(|pinned| *pinned != current_image) {
         Some(pinned) => {
             apply_changes(visitor, changes, version).await?;
             format!("Updating {name} to {}.", strip_digest(&pinned))

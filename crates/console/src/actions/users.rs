@@ -22,7 +22,8 @@ use crate::{
 /// Time for which the code of a new user works.
 const CODE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Adds a user, and shows its code. `registry` is the registry of the visitor's context.
+/// Adds a user, and shows the one-time code. The code also contains the controllers' addresses, the hash of
+/// the CA certificate, and `registry`, the preferred registry for short image names.
 pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let name = form.get("name").trim();
     let roles = parse_roles(form.get("role"), form.get("stacks"))?;
@@ -42,6 +43,7 @@ pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>
     };
     let code =
         OneTimeCode(AccessToken::generate(cluster).map_err(|error| Status::internal(error.to_string()))?);
+    // `wharf auth login` must be able to parse the code, so check this before the user is stored.
     if code.to_string().parse::<OneTimeCode>().is_err() {
         return Err(Status::failed_precondition(
             "the addresses of the controllers do not fit into a code; use: wharf user add",
@@ -56,7 +58,7 @@ pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>
         secret: Some(AccountSecret { hash: code.0.hash_secret(), expires: Some(expires) }),
         ..Account::default()
     };
-    // With the version 0, an existing user is not replaced.
+    // The record has the default version 0, which means "new". So an existing user is not replaced.
     let record = AccessRecord {
         name: name.to_owned(),
         value: Some(Value::Account(account)),
@@ -67,7 +69,8 @@ pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>
     Ok(Reply::Show(render_invitation(name, &code.to_string(), expires)))
 }
 
-/// Returns one role for each of the stacks, which commas or spaces separate.
+/// Returns one role for each of the stacks, which commas or spaces separate: `deploy` and `a, b` yield
+/// `deploy:a` and `deploy:b`. An empty `role` means that the user gets roles only from groups.
 fn parse_roles(role: &str, stacks: &str) -> Result<Vec<String>> {
     let stacks: Vec<&str> = stacks.split([',', ' ']).filter(|stack| !stack.is_empty()).collect();
     let roles = match (role, stacks.is_empty()) {

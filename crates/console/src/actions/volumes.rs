@@ -1,7 +1,8 @@
 //! Backs up, restores and deletes volumes.
 //!
-//! The leader runs each backup, snapshot or restore as a job, and streams its progress. It cancels the job if
-//! the stream is dropped, so a background task reads the stream to its end, even if the browser leaves.
+//! The leader runs each backup, snapshot or restore as a volume job (a long operation, not a service), and
+//! streams its progress. It cancels the job if the stream is dropped, so a background tokio task reads the
+//! stream to its end, even if the browser leaves.
 
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     let name = form.get("name");
     let id = form.get("id").to_owned();
     let (what, noun) = match form.get("job") {
+        // Backups are paused when the data of a volume was replaced. `resume` accepts the new data.
         "back-up" | "resume" => (What::CreateBackup(NoArguments {}), "backup"),
         "check" => (What::CheckRepository(NoArguments {}), "check of the backups"),
         "snapshot" => {
@@ -49,16 +51,18 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     };
     let request = VolumeJobRequest { resume: form.get("job") == "resume", ..create_request(name, what) };
     let progress = visitor.api().run_volume_job(request).await?.into_inner();
-    let (omissions, mut omitted) = mpsc::unbounded_channel();
-    // The leader cancels a job whose client leaves. This task stays when the browser does not.
-    let text = match timeout(REPLY_TIMEOUT, tokio::spawn(wait_for_end(progress, Some(omissions)))).await {
+    let (note_sender, mut note_receiver) = mpsc::unbounded_channel();
+    // After the timeout, the spawned reader keeps running, so the leader does not cancel the job.
+    let reader = tokio::spawn(wait_for_end(progress, Some(note_sender)));
+    let text = match timeout(REPLY_TIMEOUT, reader).await {
         Ok(Ok(result)) => {
             result?;
             format!("The {noun} of {name} is complete.")
         }
         _ => format!("The {noun} of {name} has begun. It goes on if you leave this page."),
     };
-    let omission = omitted.try_recv().map(|note| format!(" It is {note}.")).unwrap_or_default();
+    // A note such as "leaving out NAME: REASON".
+    let omission = note_receiver.try_recv().map(|note| format!(" It is {note}.")).unwrap_or_default();
     Ok(Reply::done(&(text + &omission)))
 }
 
@@ -73,11 +77,13 @@ async fn wait_for_end(
         if message.complete {
             return Ok(copies);
         }
+        // Only the first message can have `volumes`, and only if the job's volumes differ from the requested
+        // ones. Its note then says which were left out.
         if let Some(sender) = &omissions
             && !message.volumes.is_empty()
             && !message.note.is_empty()
         {
-            // The page may have got its reply already.
+            // Sending fails if the page has its reply already. The note is then not shown.
             let _ = sender.send(message.note);
         }
         copies.extend(message.copies);
@@ -90,13 +96,16 @@ pub(super) async fn list_copies(visitor: &Visitor, name: &str) -> Result<Reply> 
     let volume: Volume = visitor.find(Kind::Volume, name).await?;
     let has_backups =
         volume.last_backup.is_some() || volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    // A volume that was never used is on no node, so it has no snapshots.
+    let is_on_node = !volume.homes.is_empty();
     let (backups, snapshots) = tokio::join!(
         read_list(visitor, name, has_backups.then_some(What::ListBackups(NoArguments {}))),
-        read_list(visitor, name, (!volume.homes.is_empty()).then_some(What::ListSnapshots(NoArguments {}))),
+        read_list(visitor, name, is_on_node.then_some(What::ListSnapshots(NoArguments {}))),
     );
     Ok(Reply::Show(render_copies(&volume, &visitor.rights, &backups, &snapshots)))
 }
 
+/// Runs a job that lists backups or snapshots. Without `what`, returns an empty list and makes no call.
 async fn read_list(visitor: &Visitor, name: &str, what: Option<What>) -> Result<Vec<SavedCopy>> {
     let Some(what) = what else { return Ok(Vec::new()) };
     let progress = visitor.api().run_volume_job(create_request(name, what)).await?.into_inner();

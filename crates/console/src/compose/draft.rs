@@ -8,10 +8,10 @@ use wharf_proto::v1::{Project, StackSpec};
 /// Input of the user, and the project that it changes.
 #[derive(Clone, Message)]
 pub(super) struct Edit {
-    /// Encoded form of the editor.
+    /// Fields of the editor's HTML form, URL-encoded.
     #[prost(string, tag = "1")]
     pub(super) form: String,
-    /// Absent if the text is the whole project.
+    /// Stored files of the stack, of which the text replaces one. Absent if the text is the whole project.
     #[prost(message, optional, tag = "2")]
     pub(super) project: Option<Project>,
 }
@@ -71,6 +71,7 @@ impl Finding {
         let Diagnostic { severity, line, column, message, hint, .. } = diagnostic;
         let finding = Finding { is_error: severity == Severity::Error, message, hint, line: 0, column: 0 };
         match (line, other_file) {
+            // Line 0 means that the diagnostic has no position.
             (0, _) => finding,
             (_, None) => Finding { line: line as u64, column: column as u64, ..finding },
             (_, Some(file)) => {

@@ -9,8 +9,10 @@ use wharf_proto::v1::{Kind, Registry, StackSpec};
 use super::draft::Finding;
 use crate::api::{Result, Visitor, list_request};
 
-/// Adds digests to the images, and returns findings for the images that get no digest. Their services keep
-/// the digest that they have.
+/// Adds registries and digests to the images, and returns findings for the images that cannot be pinned.
+///
+/// A short name, which has no registry, refers to `context_registry` (a setting of the visitor's client) if
+/// that registry has the image, and otherwise to the cluster's default registry.
 pub(crate) async fn pin_images(
     visitor: &Visitor,
     spec: &mut StackSpec,
@@ -18,13 +20,14 @@ pub(crate) async fn pin_images(
 ) -> Result<Vec<Finding>> {
     let client = visitor.client();
     let request = list_request(Kind::Registry);
-    let (registries, current) =
+    let (registries, current_images) =
         tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);
+    // Record the services with short names now, because the next steps add registries to them.
     let short_names = ShortNames::find(spec);
     if let Some(host) = context_registry {
         let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
-        let problems = preferred.apply(images::list_images(spec), &current, &client).await;
+        let problems = preferred.apply(images::list_images(spec), &current_images, &client).await;
         let describe = |ImageProblem { service, image, cause, .. }: &ImageProblem| {
             Finding::error(format!(
                 "service {service}: cannot check for {image}: {cause}; try again, or write the image with its registry"
@@ -36,8 +39,10 @@ pub(crate) async fn pin_images(
         }
     }
     images::qualify_images(images::list_images(spec), default_registry);
-    let mut problems = short_names.list_moves(spec, &current, &registries);
-    problems.extend(images::pin_images(list_unpinned(spec), &current, &client).await);
+    // It is an error if a short name now resolves to another registry than before, where a stranger could own
+    // that name.
+    let mut problems = short_names.list_moves(spec, &current_images, &registries);
+    problems.extend(images::pin_images(list_unpinned(spec), &current_images, &client).await);
     Ok(problems.iter().map(describe_problem).collect())
 }
 

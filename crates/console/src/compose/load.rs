@@ -24,8 +24,9 @@ use crate::route::Fields;
 
 /// Name of the text in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
-/// Virtual directory of a text without a project while it is checked. Relative paths are recognized by
-/// resolving to a path below [`ROOT`], and the directory is so deep that this also holds for paths with `..`.
+/// Virtual directory of a pasted text while it is checked. The loader makes all paths absolute, so a path
+/// that was relative is recognized by starting with [`ROOT`]. The directory is so deep that this also holds
+/// for paths with `..`. Its last component is the name that a stack gets if the user has chosen none.
 const DIRECTORY: &str = "/wharf-console/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/unnamed-stack-of-the-console";
 const ROOT: &str = "/wharf-console";
 
@@ -40,17 +41,26 @@ fn fail(message: impl Into<String>) -> Vec<Finding> {
     vec![Finding::error(message)]
 }
 
+/// Loads the stack, and returns the parts of it that the console needs.
 pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
     let (stack, mut findings) = load_stack(edit)?;
     let needs_key = stack.needs_key();
-    // Otherwise, the decryption adds these warnings.
+    // Warn about encrypted files that containers get as they are. If a key is needed, the later decryption
+    // adds these warnings instead.
     if !needs_key {
         findings.extend(stack.describe_undecrypted_files().into_iter().map(Finding::warning));
     }
     Ok(Draft { spec: stack.spec, completing_services: stack.completing_services, findings, needs_key })
 }
 
-/// Returns the stack of the changed project, and the warnings.
+/// Returns the stack of the changed project, and the warnings. It uses these fields of the form:
+///
+/// ```text
+/// stack              name of the stack
+/// path, file         path and new text of the edited file
+/// variables          new text of the project's env file; absent if the editor does not show it
+/// variable, value    pairs: variables that came from the environment of the last apply
+/// ```
 pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
     let form = Fields::parse(edit.form.as_bytes());
     if form.get("file").len() + form.get("variables").len() > MAX_FILE_BYTES {
@@ -67,6 +77,7 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
             (name, project)
         }
     };
+    // A pasted text has no path. It becomes the Compose file of the new project.
     let path = match project.read_file(form.get("path")) {
         Ok(_) => form.get("path").to_owned(),
         Err(_) => project.compose_files().first().cloned().unwrap_or_default(),
@@ -81,7 +92,8 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
     write(&path, form.get("file"))?;
     let mut input = project.input(&name);
     for (variable, value) in form.list("variable").zip(form.list("value")) {
-        // A browser changes the ends of lines also in a value that nobody has touched.
+        // A browser changes line endings even in a value that the user has not edited. So the stored value is
+        // replaced only if it differs in more than that.
         if input.environment.get(variable).is_none_or(|known| normalize(known) != normalize(value)) {
             input.environment.insert(variable.to_owned(), normalize(value));
         }
@@ -90,8 +102,14 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
     let to_finding = |found: Diagnostic| {
         let absolute = input.working_dir.join(&found.file);
         let file = absolute.strip_prefix(project.root()).unwrap_or(&absolute).to_string_lossy();
-        let shown: &str = if *file == *variables_file { "variables" } else { &file };
-        Finding::from_diagnostic(found, (*file != *path).then_some(shown))
+        let other_file: Option<&str> = if *file == *path {
+            None
+        } else if *file == *variables_file {
+            Some("variables")
+        } else {
+            Some(&file)
+        };
+        Finding::from_diagnostic(found, other_file)
     };
     let loaded = project.loader().load_stack(&input);
     match loaded {
@@ -123,7 +141,8 @@ fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
     let mut spec = convert::to_stack_spec(&project).map_err(|error| fail(format!("{error:#}")))?;
     convert::add_file_contents(&project, &mut spec, &|_, _| Err(refuse_file()))
         .map_err(|reason| fail(format!("{reason:#}").replace(DIRECTORY, ".")))?;
-    // A stack without a name gets the name of its directory.
+    // A stack without a name gets the name of its directory, so this name means that the user has chosen
+    // none.
     if DIRECTORY.rsplit('/').next() == Some(&spec.name) {
         return Err(fail(
             "the stack has no name; add a line such as `name: shop`, or enter one above the file",
@@ -133,6 +152,8 @@ fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
     Ok(spec.name)
 }
 
+/// Converts the diagnostics about a pasted text, and hides the virtual directory. The only other file is the
+/// field with the variables.
 fn convert_diagnostics(diagnostics: Vec<Diagnostic>) -> Vec<Finding> {
     let convert = |found: Diagnostic| {
         let other_file = (found.file != FILE_NAME).then_some("variables");

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::api::Result;
 
-/// Subcommand with which the program that contains the console runs [`run_parser`].
+/// Subcommand of the controller's executable that calls [`run_parser`].
 pub const PARSER_COMMAND: &str = "parse-compose";
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// Largest encoded stack: the largest request that controllers accept, and the files of the largest project.
@@ -37,9 +37,9 @@ static PARSER_SLOT: Semaphore = Semaphore::const_new(1);
 /// Reads the editor's form and its project from standard input, and writes its stack to standard output.
 ///
 /// # Errors
-/// If the limits cannot be set, or the console has left.
+/// If the limits cannot be set, the input cannot be read or decoded, or the output cannot be written.
 pub fn run_parser() -> io::Result<()> {
-    // A core dump would contain the secrets of the file.
+    // Limit the memory, and disable core dumps, which would contain the secrets of the file.
     for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
@@ -51,6 +51,8 @@ pub fn run_parser() -> io::Result<()> {
     output.flush()
 }
 
+/// Parses an edit in a child process. If that exceeds a limit of time, memory or output, the draft has only
+/// an error.
 pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
     let _permit = PARSER_SLOT.acquire().await;
     let parsed = timeout(TIMEOUT, start_parser(edit)).await.unwrap_or(Ok(None));
@@ -62,8 +64,8 @@ pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
     }))
 }
 
-/// Loads a stack within this process, because its decryption needs more than a draft has. Call it only after
-/// [`parse_edit`] has shown that the stack stays within the limits.
+/// Loads a stack within this process, because decryption needs the whole `Stack`, and the child returns only
+/// a `Draft`. Call it only after [`parse_edit`] has shown that the stack stays within the limits.
 pub(super) async fn load_checked(edit: Edit) -> Result<Stack> {
     let permit = PARSER_SLOT.acquire().await;
     let loaded = tokio::task::spawn_blocking(move || {
@@ -91,7 +93,8 @@ async fn start_parser(edit: &Edit) -> io::Result<Option<Draft>> {
         parser.stdin.take().zip(parser.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
     input.write_all(&edit.encode_to_vec()).await?;
     drop(input);
-    // A parser with more output fails when this closes the pipe.
+    // Dropping `output` after the limit closes the pipe, so a parser with more output fails instead of
+    // blocking.
     let mut encoded = Vec::new();
     output.take(MAX_DRAFT_BYTES).read_to_end(&mut encoded).await?;
     let is_complete = parser.wait().await?.success() && (encoded.len() as u64) < MAX_DRAFT_BYTES;

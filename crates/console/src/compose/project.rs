@@ -1,4 +1,5 @@
-//! Files of a stored project, as the editor shows and changes them.
+//! Reads and changes the files of a stored project for the editor. A stored project is the copy of the
+//! Compose files and their related files that the cluster keeps from the last apply.
 
 use std::{io, path::Path};
 
@@ -33,7 +34,8 @@ pub(super) fn write_text(project: &mut StoredProject, path: &str, text: &str) ->
     project.write_file(path, if has_crlf { text.replace('\n', "\r\n") } else { text }.as_bytes())
 }
 
-/// Returns the path of the file whose variables have precedence. It need not exist.
+/// Returns the path of the env file whose variables have precedence, relative to the project's root. This is
+/// the last env file that the apply has named, or else `.env` in the project directory. It need not exist.
 pub(crate) fn find_variables_file(project: &StoredProject, stack: &str) -> String {
     let named = project.input(stack).env_files.and_then(|mut files| files.pop());
     let path = named.and_then(|path| Some(path.strip_prefix(project.root()).ok()?.to_owned()));

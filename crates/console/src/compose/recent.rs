@@ -14,8 +14,9 @@ use crate::{
 
 /// Largest size of a project whose files are checked while the user types.
 pub(crate) const MAX_CHECKED_BYTES: u64 = 2 << 20;
-/// Longest time for which a project is used, and the largest number of projects.
+/// Longest time for which a cached project is used.
 const MAX_AGE: Duration = Duration::from_secs(300);
+/// Largest number of cached projects.
 const MAX_PROJECTS: usize = 8;
 
 /// Cached projects, oldest first.
@@ -44,6 +45,7 @@ pub(super) async fn read_project(visitor: &Visitor, form: &Fields) -> Result<Opt
         name: visitor.name.clone(),
         rights: visitor.rights.clone(),
         stack: form.get("stack").to_owned(),
+        // The value comes from the browser, so limit its size. 20 digits are enough for any timestamp.
         page: form.get("opened").chars().take(20).collect(),
     };
     {

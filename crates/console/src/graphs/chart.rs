@@ -47,7 +47,9 @@ impl Unit {
         }
     }
 
-    /// Returns a round value for the top of a graph. It has a minimum, because noise would look like load.
+    /// Returns a round value for the top of a graph: the next power of two for bytes, and otherwise 1, 2 or 5
+    /// times a power of ten, such as 50 for 37. Each unit has a minimum, because noise would otherwise look
+    /// like load.
     fn choose_top(self, highest: f64) -> f64 {
         let least = match self {
             Unit::Bytes | Unit::BytesPerSecond => return highest.max(1024.0).log2().ceil().exp2(),
@@ -66,7 +68,7 @@ struct Graph {
     title: &'static str,
     unit: Unit,
     lines: &'static [Line],
-    /// Returns 0 without a limit.
+    /// Returns the limit in the unit of the graph, or 0 without a limit.
     find_limit: fn(Limits) -> f64,
 }
 
@@ -74,6 +76,7 @@ const CPU: Graph = Graph {
     title: "CPU",
     unit: Unit::Percent,
     lines: &[("Of one CPU", "line0", |at| Some(at.cpus * 100.0))],
+    // From billionths of a CPU to percent.
     find_limit: |limits| limits.nano_cpus as f64 / 1e7,
 };
 const MEMORY: Graph = Graph {
@@ -170,14 +173,15 @@ pub(super) fn render_history(kind: Kind, history: &UsageHistory, limits: Limits)
     }
 }
 
-/// Returns the points of all series together. A container's name can have belonged to several stacks.
+/// Adds up all series, and returns one point per step in the order of time. One name can have several series,
+/// because a container's name can have belonged to several stacks.
 fn list_points(kind: Kind, history: &UsageHistory) -> Vec<UsagePoint> {
     let mut points: BTreeMap<u64, UsagePoint> = BTreeMap::new();
     for point in history.series.iter().flat_map(|series| &series.points) {
         points.entry(point.at).or_insert(UsagePoint { at: point.at, ..UsagePoint::default() }).add(point);
     }
-    // A route without requests has no points, but that is a measurement, too. Before its first request, it
-    // may not have existed.
+    // A route has no point for a step without requests, so fill these steps with zeros. Start at its first
+    // point, because the route may not have existed before.
     if kind == Kind::Route
         && let Some(&first) = points.keys().next()
     {
@@ -200,6 +204,7 @@ fn find_step(history: &UsageHistory, at: u64) -> u64 {
 fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint], limits: Limits) -> Markup {
     let read_line =
         |(.., read): &Line| Vec::from_iter(points.iter().filter_map(|point| Some((point.at, read(point)?))));
+    // For each line, the times and values of its points.
     let values: Vec<Vec<(u64, f64)>> = graph.lines.iter().map(read_line).collect();
     let highest = values.iter().flatten().map(|(_, value)| *value).fold(0.0, f64::max);
     let limit = (graph.find_limit)(limits);
@@ -260,6 +265,7 @@ fn render_marks(history: &UsageHistory) -> Markup {
     );
     html! {
         @for (&(step, is_deployment), mark) in &marks {
+            // The rest of an SVG path: the y coordinate at which the stroke starts, and its length of 6.
             @let (class, stroke) = if is_deployment { ("deployment", "-9v6") } else { ("restart", "103v6") };
             @let x = compute_x(history, history.since + step * history.step + history.step / 2);
             path class=(class) data-index=(step) d={ "M" (x) " " (stroke) } { title { (mark.describe()) } }
@@ -278,7 +284,8 @@ fn compute_y(value: f64, top: f64) -> f64 {
     HEIGHT * (1.0 - value / top)
 }
 
-/// Returns an SVG path with a horizontal segment for each value. A step without a value is a gap.
+/// Returns an SVG path with a horizontal segment for each value, such as `M0 80H10V60H20`. `M` starts a line,
+/// `H` draws a step, and `V` connects it to the next one. A step without a value is a gap.
 fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
     let mut path = String::new();
     let mut last_end = None;
@@ -297,12 +304,14 @@ fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String
     path
 }
 
-/// Returns the outline of the area below the levels.
+/// Returns an SVG path around the area below the line. Each sequence of steps without a gap is closed
+/// separately: down to the bottom, and back to its start.
 fn draw_area(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
-    let outline = |run: &[(u64, f64)]| {
-        format!("{}V{HEIGHT}H{}z", draw_steps(history, run, top), compute_x(history, run[0].0))
+    let outline = |steps: &[(u64, f64)]| {
+        let (start, _) = steps[0];
+        format!("{}V{HEIGHT}H{}z", draw_steps(history, steps, top), compute_x(history, start))
     };
-    values.chunk_by(|one, next| one.0 + history.step == next.0).map(outline).collect()
+    values.chunk_by(|(at, _), (next_at, _)| at + history.step == *next_at).map(outline).collect()
 }
 
 /// Renders what a line shows: its sum or mean, and its highest value.

@@ -37,7 +37,8 @@ impl Addresses<'_> {
         render_addresses(&self.list(service))
     }
 
-    /// Renders the first addresses of several services.
+    /// Renders the first addresses of several services. One more than the limit is collected, so that the
+    /// list can end in "and more".
     pub(crate) fn render_all(&self, services: &[&Service]) -> Markup {
         let all = services.iter().flat_map(|service| self.list(service));
         render_addresses(&Vec::from_iter(all.take(MAX_ADDRESSES + 1)))
@@ -62,7 +63,8 @@ impl Addresses<'_> {
         for task in self.tasks.iter().filter(is_running).take(MAX_ADDRESSES + 1) {
             let Some(host) = self.find_node_address(Some(&task.node_id)) else { continue };
             for port in &task.ports {
-                if !ingress_ports().any(|ingress| ingress.published == Some(port.published)) {
+                let is_ingress = ingress_ports().any(|ingress| ingress.published == Some(port.published));
+                if !is_ingress {
                     addresses.push(describe_port(
                         host,
                         &port.host_ip,
@@ -120,7 +122,7 @@ fn list_route_addresses(route: &Route) -> Vec<Address> {
     let path = find_path(&route.rule);
     let describe = |url: &String| {
         let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
-        // This leaves out wildcards.
+        // A host with a wildcard, such as `*.example.org`, is shown without a link.
         let is_plain = |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));
         Address {
             text: format!("{}{path}", host.unwrap_or(url)),
@@ -130,30 +132,32 @@ fn list_route_addresses(route: &Route) -> Vec<Address> {
     route.urls.iter().map(describe).collect()
 }
 
-/// Returns the first path that a rule requires; empty if it has none, or if the rule is too involved to tell.
+/// Returns the first path that a route's rule requires, such as `/api` for `shop.example.org:8080/api`. The
+/// result is empty if the rule has no path, or if a pattern or negation makes the path unsuitable for a link.
 fn find_path(rule: &str) -> &str {
-    let starts =
-        ["Path(`", "PathPrefix(`"].into_iter().filter_map(|call| Some(rule.find(call)? + call.len()));
     let path = if rule.contains('(') {
-        // A rule in Traefik's syntax.
-        starts.min().and_then(|start| rule[start..].split('`').next())
+        // Traefik's syntax: Host(`a.org`) && PathPrefix(`/api`)
+        let path_starts =
+            ["Path(`", "PathPrefix(`"].into_iter().filter_map(|call| Some(rule.find(call)? + call.len()));
+        path_starts.min().and_then(|start| rule[start..].split('`').next()).unwrap_or_default()
     } else {
         // The short form is `[http://]HOST[:PORT][/PATH]`.
-        Some(rule.rsplit_once("://").map_or(rule, |(_, rest)| rest).trim_start_matches(|c| c != '/'))
+        let without_scheme = rule.rsplit_once("://").map_or(rule, |(_, rest)| rest);
+        without_scheme.trim_start_matches(|c| c != '/')
     };
-    let path = path.unwrap_or_default();
     let is_below_root = path.starts_with('/') && path != "/";
     let has_pattern_or_negation = path.contains('{') || rule.contains('!');
     if is_below_root && !has_pattern_or_negation { path } else { "" }
 }
 
-/// Describes a published port. `bound` is the address to which it is limited; it may be empty.
+/// Describes a port that is published on the node with the address `node`. `bound` is the address to which
+/// the port is limited, or empty for all addresses.
 fn describe_port(node: &str, bound: &str, (published, target): (u32, u32), protocol: &str) -> Address {
     let bound = bound.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified());
     let host = bound.map_or_else(|| node.to_owned(), |address| address.to_string());
     let place =
         if host.contains(':') { format!("[{host}]:{published}") } else { format!("{host}:{published}") };
-    // A loopback address would lead to the machine of the browser.
+    // A loopback address gets no link, because it would lead to the machine of the browser.
     let is_web = protocol != "udp"
         && !OTHER_PROTOCOLS.contains(&target)
         && !bound.is_some_and(|address| address.is_loopback());

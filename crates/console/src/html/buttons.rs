@@ -1,4 +1,5 @@
-//! Buttons that change the cluster. Each button asks for confirmation, and names what will happen.
+//! Buttons that change the cluster. Each is a form that is posted to an action in `actions.rs`. Before that,
+//! `assets/console.js` asks the question in `data-confirm`, which names what will happen.
 
 use maud::{Markup, html};
 
@@ -11,7 +12,7 @@ pub(crate) fn render_button(action: &str, fields: &[(&str, &str)], label: &str, 
     }
 }
 
-/// Renders a button for what cannot be undone. People have to type the name of the object.
+/// Renders a button for an action that cannot be undone. The user has to type the name of the object.
 pub(crate) fn render_final(action: &str, name: &str, label: &str, question: &str) -> Markup {
     html! {
         form method="post" action=(action) data-confirm=(question) data-type-name {
@@ -65,23 +66,27 @@ pub(crate) fn render_restart(service: &str) -> Markup {
     )
 }
 
+/// Renders the button that continues an update whose first tasks, the canary, are on trial.
 pub(crate) fn render_promote(service: &str) -> Markup {
     let question = format!("Replace all other tasks of {service} with the version of its canary?");
     render_button("promote", &[("name", service)], "Promote", &question)
 }
 
-/// A restart of a job runs it.
+/// Renders the button that runs a job now.
 pub(crate) fn render_run(job: &str) -> Markup {
     render_button("run", &[("name", job)], "Run now", &format!("Run {job} now?"))
 }
 
-/// The version is named, because "the previous one" can change between the click and the request.
+/// Renders the button for a rollback. It names the version, because "the previous one" can change between the
+/// click and the request.
 pub(crate) fn render_rollback(service: &str, version: u64) -> Markup {
     let label = format!("Return to version {version}");
     let question = format!("Replace the tasks of {service} with those of version {version}?");
     render_button("roll-back", &[("name", service), ("version", &version.to_string())], &label, &question)
 }
 
+/// Renders a field for the number of tasks. The script replaces `{replicas}` in the question by the entered
+/// value.
 pub(crate) fn render_scale(service: &str, replicas: u32) -> Markup {
     html! {
         form method="post" action="scale"

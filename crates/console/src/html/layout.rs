@@ -1,4 +1,5 @@
-//! The frame around the content of each page.
+//! The frame around the content of each page: head, navigation, and the dialogs that `assets/console.js`
+//! opens.
 
 use maud::{DOCTYPE, Markup, html};
 use wharf_cluster::access::{Action, Rights};
@@ -38,10 +39,13 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 (render_title(view))
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
+                // A page without a script of its own may have graphs.
                 @for script in ["console.js", view.script.unwrap_or("graphs.js")] {
                     script defer src=(link_asset(script)) {}
                 }
             }
+            // With `data-live`, the script opens a WebSocket for new versions of the page. Error pages (no
+            // section) and pages with their own script do not get them.
             body data-live[!view.section.is_empty() && view.script.is_none()] {
                 a .skip href="#main" { "Skip to the content" }
                 (render_navigation(visitor, view.section))

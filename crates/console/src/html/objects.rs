@@ -75,7 +75,8 @@ fn render_task_state(task: &Task) -> Markup {
         Some(TaskState::Failed | TaskState::Rejected) => render_state(Tone::Bad, &state),
         Some(ended) if ended.is_final() => render_state(Tone::Quiet, &state),
         Some(TaskState::Running) if is_unhealthy => render_state(Tone::Bad, "unhealthy"),
-        // The text differs for a running task that is paused, is stopping, or has lost its node.
+        // The listed text differs from the plain state if a running task is paused, is stopping, or has lost
+        // its node. Only a task without such a remark is good.
         Some(TaskState::Running) if state == task.state => render_state(Tone::Good, &state),
         Some(TaskState::Running) if !task.must_stop() => render_state(Tone::Warning, &state),
         _ => render_state(Tone::Busy, &state),
@@ -97,13 +98,14 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
     table.render_first(200, tasks, |task| {
         let state =
             html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
-        // The permissions of a standalone container depend on its labels, which a task does not have. So the
-        // link is offered to everyone who may run commands somewhere, and the shell's page reports a refusal.
-        let may_enter = rights.allows(Action::Exec, &task.stack)
+        // Only the task of a standalone container has `container`. Its permissions depend on its labels,
+        // which a task does not have. So the link is offered to everyone who may run commands in some stack,
+        // and the shell's page reports a refusal.
+        let may_open_shell = rights.allows(Action::Exec, &task.stack)
             || (task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok());
         let actions = html! {
             a href=(link("logs", "of", &task.id)) aria-label={ "Logs of " (task.name) } { "Logs" }
-            @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_enter {
+            @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_open_shell {
                 a href=(link("shell", "task", &task.id)) aria-label={ "Shell in " (task.name) } { "Shell" }
             }
         };

@@ -20,7 +20,7 @@ use crate::route::link;
 const MAX_PROBLEMS: usize = 40;
 const MAX_CONSEQUENCES: usize = 10;
 
-/// Problem without a cause, and its consequences.
+/// Root cause (a problem that no other problem has caused), and its consequences.
 type Root<'a> = (&'a Problem, Vec<&'a Problem>);
 
 pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
@@ -28,6 +28,7 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
     let mut groups: Vec<Vec<&Root>> = Vec::new();
     for root in roots.iter().take(MAX_PROBLEMS) {
         let (problem, _) = root;
+        // A group is never empty, and all its problems have the same group name.
         match groups.iter_mut().find(|group| name_group(group[0].0) == name_group(problem)) {
             Some(group) => group.push(root),
             None => groups.push(vec![root]),
@@ -73,7 +74,8 @@ fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
     }
 }
 
-/// Renders a row for each problem. Advice that all of them have follows once.
+/// Renders one card with a row for each problem. Advice that applies to all of them is shown once, below the
+/// rows.
 fn render_group(group: &[&Root], rights: &Rights) -> Markup {
     let first = group[0].0;
     let is_common = |remedy| group.iter().all(|(problem, _)| problem.remedies.contains(remedy));
@@ -93,6 +95,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                     div .actions {
                         @for remedy in &problem.remedies {
                             @match choose_control(problem, remedy, rights) {
+                                // A row has no space for the explanation, so it becomes a tooltip.
                                 RemedyControl::Explained(text, button) => div
                                     title=(text.trim_end_matches(':')) {
                                     (button)
@@ -176,13 +179,14 @@ fn render_consequences(consequences: &[&Problem]) -> Markup {
     }
 }
 
-/// Returns whether a visitor may set and end the silences of a stack, or with an empty name the silences of
-/// the cluster.
+/// Returns whether a visitor may silence the notifications of a stack, or end such a silence. An empty
+/// `stack` means the silences that concern the whole cluster.
 pub(crate) fn may_silence(rights: &Rights, stack: &str) -> bool {
     if stack.is_empty() { rights.is_admin() } else { rights.allows(Action::Restart, stack) }
 }
 
-/// Renders the last line of a problem: its id, its start, planned work, and its silence.
+/// Renders the last line of a problem: its id, when it began, planned work that explains it (such as a
+/// drain), and until when its notifications are silenced.
 fn render_circumstances(problem: &Problem, rights: &Rights) -> Markup {
     html! {
         div .circumstances {

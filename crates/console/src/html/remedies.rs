@@ -1,4 +1,5 @@
-//! Remedies of problems. Where the console can do what a command does, it has a button or a link instead.
+//! Renders remedies: the next steps that the cluster suggests for a problem. A remedy has a text and a
+//! `wharf` command. Where the console can do what the command does, it shows a button or a link instead.
 
 use maud::{Markup, html};
 use wharf_cluster::{
@@ -31,10 +32,12 @@ impl RemedyControl {
     }
 }
 
+/// Chooses how a remedy is offered. Three kinds of remedies name their action; the others are recognized by
+/// their command.
 pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
     // Offers a button, or names the role that the visitor lacks for it.
-    let restrict = |action, purpose: &str, role: &str, button| {
+    let offer_if_allowed = |action, purpose: &str, role: &str, button| {
         if rights.allows(action, stack) {
             RemedyControl::Button(button)
         } else {
@@ -46,16 +49,24 @@ pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights
     match remedy.action.as_str() {
         "logs" => RemedyControl::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
         "restart" if problem.kind() == Some(Kind::JobFailed) => {
-            restrict(Action::Restart, "run it again", "operate", buttons::render_run(service))
+            offer_if_allowed(Action::Restart, "run it again", "operate", buttons::render_run(service))
         }
-        "restart" => restrict(Action::Restart, "restart it", "operate", buttons::render_restart(service)),
+        "restart" => {
+            offer_if_allowed(Action::Restart, "restart it", "operate", buttons::render_restart(service))
+        }
         "roll-back" => {
             let purpose = format!("return to version {}", remedy.version);
-            restrict(Action::Deploy, &purpose, "deploy", buttons::render_rollback(service, remedy.version))
+            offer_if_allowed(
+                Action::Deploy,
+                &purpose,
+                "deploy",
+                buttons::render_rollback(service, remedy.version),
+            )
         }
         _ => match replace_command(&remedy.command, problem, rights) {
-            // The text would only repeat the label.
+            // The text of this remedy would only repeat the label "Read the log".
             Some(button) if remedy.command.starts_with("wharf logs ") => RemedyControl::Button(button),
+            // The text was written to precede a command, which the button replaces.
             Some(button) => RemedyControl::Explained(remedy.text.replace(", and run:", ":"), button),
             None => RemedyControl::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
         },
@@ -70,6 +81,7 @@ fn replace_command(command: &str, problem: &Problem, rights: &Rights) -> Option<
         Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
     let may_deploy = rights.allows(Action::Deploy, stack);
     Some(match words[..] {
+        // `RUN_STACK` collects containers without a Compose file, so there is nothing to edit.
         ["apply"] if may_deploy && stack != RUN_STACK => render_link(&link("deploy", "stack", stack), "Edit"),
         ["logs", .., service] => render_link(&link("logs", "of", service), "Read the log"),
         ["volume", "backup", volume] if may_deploy => buttons::render_backup(volume),

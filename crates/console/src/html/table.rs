@@ -40,7 +40,8 @@ pub(crate) enum Selection<'a> {
     Matching(&'a str),
 }
 
-/// Key of an object, by which the script finds its row in the next version of the page, and the cells.
+/// Key and cells of a row. By the key, `assets/console.js` finds the same row in the next version of the
+/// page.
 pub(crate) type Row = (String, Vec<Markup>);
 
 pub(crate) struct Table<'a> {
@@ -87,12 +88,13 @@ impl Table<'_> {
         self.select_rows(selection, objects.len(), &|index| create_row(&objects[index]))
     }
 
+    /// Renders the selected ones of `total` rows. `create_row` takes the index of a row.
     fn select_rows(&self, selection: Selection, total: usize, create_row: &dyn Fn(usize) -> Row) -> Markup {
         let (limit, filter) = match selection {
             Selection::First(limit) => (limit, ""),
             Selection::Matching(filter) => (MAX_ROWS, filter),
         };
-        // The texts of cells are escaped, so the words must be.
+        // The words are compared with the HTML of the cells, so they must be escaped in the same way.
         let words: Vec<String> =
             split_words(filter).iter().map(|word| html! { (word) }.into_string()).collect();
         if words.is_empty() || total == 0 {
@@ -103,12 +105,13 @@ impl Table<'_> {
             words.iter().all(|word| text.contains(word))
         });
         let rows: Vec<Row> = matching.by_ref().take(limit).collect();
+        let total_matching = rows.len() + matching.count();
         let empty = format!("No {} match the filter.", self.name);
-        Table { empty: &empty, ..*self }.render_rows(&rows, rows.len() + matching.count())
+        Table { empty: &empty, ..*self }.render_rows(&rows, total_matching)
     }
 
-    /// Returns the text of a row in small letters, without its buttons, and without times, which the script
-    /// rewrites.
+    /// Returns the text of a row in lower case, for the filter. It omits buttons, and also times, because the
+    /// browser shows them in another form.
     fn extract_text(&self, cells: &[Markup]) -> String {
         let mut text = String::new();
         for (cell, _) in

@@ -24,6 +24,7 @@ impl TextStyle {
                 0 => *self = TextStyle::default(),
                 1 | 22 => self.is_bold = number == 1,
                 30..=37 => self.colour = Some(number - 30),
+                // The bright colours, 8 to 15.
                 90..=97 => self.colour = Some(number - 90 + 8),
                 39 => self.colour = None,
                 // Extended colour of the text (38), the background (48) or the underline (58). Its arguments
@@ -32,6 +33,7 @@ impl TextStyle {
                     let colour = match numbers.next() {
                         Some(5) => numbers.next().filter(|colour| *colour < 16),
                         _ => {
+                            // Skips red, green and blue.
                             numbers.nth(2);
                             None
                         }
@@ -47,7 +49,7 @@ impl TextStyle {
 
     fn render(self, text: &str) -> Markup {
         let text = make_plain(text);
-        // Black is the page's background.
+        // Black (0) would be invisible on the page's background, so it is shown as grey (8).
         let colour = self.colour.map(|colour| format!("c{}", if colour == 0 { 8 } else { colour }));
         let mut classes = Vec::from_iter(colour.as_deref());
         if self.is_bold {
@@ -70,20 +72,26 @@ pub(super) fn make_plain(text: &str) -> String {
     text
 }
 
+/// Renders a line as one part per style. `a ESC[31m b` becomes the plain text `a` and a red `b`.
 pub(super) fn render_coloured(line: &str) -> Markup {
     let mut parts = Vec::new();
     let mut style = TextStyle::default();
-    let mut start = 0;
+    // Start of the text that is not rendered yet.
+    let mut text_start = 0;
     for (position, opening) in line.match_indices("\x1b[").take(MAX_CHANGES) {
-        let rest = &line[position + opening.len()..];
-        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
-        if after.starts_with('m') {
-            parts.push(style.render(&line[start..position]));
-            style.change(&rest[..rest.len() - after.len()]);
-            start = line.len() - after.len() + 1;
+        let numbers_start = position + opening.len();
+        let after_numbers =
+            line[numbers_start..].trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        let numbers_end = line.len() - after_numbers.len();
+        // Only sequences that end in `m` set the style. Others stay in the text, and `make_plain` removes
+        // them.
+        if after_numbers.starts_with('m') {
+            parts.push(style.render(&line[text_start..position]));
+            style.change(&line[numbers_start..numbers_end]);
+            text_start = numbers_end + 1;
         }
     }
-    html! { @for part in parts { (part) } (style.render(&line[start..])) }
+    html! { @for part in parts { (part) } (style.render(&line[text_start..])) }
 }
 
 #[cfg(test)]

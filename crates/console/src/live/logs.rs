@@ -55,7 +55,7 @@ pub(crate) struct LogQuery {
     since: u64,
     /// End of the period, in the same form.
     until: u64,
-    /// True to add the logs of removed tasks.
+    /// True to add the logs of removed tasks. A query for a period always includes them.
     pub(crate) all: bool,
 }
 
@@ -83,6 +83,8 @@ impl LogQuery {
         })
     }
 
+    /// Returns the services and tasks whose logs are read: those that the user has chosen, or else the
+    /// services of the stack.
     pub(crate) async fn list_sources(&self, visitor: &Visitor) -> Result<Vec<String>> {
         if !self.sources.is_empty() || self.stack.is_empty() {
             return Ok(self.sources.clone());
@@ -96,6 +98,7 @@ impl LogQuery {
             })
             .await?;
         let mut names: Vec<String> = services.into_iter().map(|service| service.name).collect();
+        // A stack without services may have been removed, while nodes still have its logs.
         if self.all || names.is_empty() {
             names.extend(list_removed_services(visitor, &self.stack, &names).await);
         }
@@ -103,6 +106,8 @@ impl LogQuery {
         Ok(names)
     }
 
+    /// Opens one stream per source. With `follow`, it waits for new lines. `tail` limits it to the last
+    /// lines.
     async fn open(
         &self,
         visitor: &Visitor,
@@ -137,15 +142,15 @@ impl LogQuery {
     }
 }
 
-/// Returns the services of which nodes have logs, and that are not among `existing`, the latest first. An
-/// empty `stack` means all.
+/// Returns the removed services whose logs nodes still have, the latest first. Names in `existing` are
+/// omitted. An empty `stack` means all stacks.
 pub(crate) async fn list_removed_services(
     visitor: &Visitor,
     stack: &str,
     existing: &[String],
 ) -> Vec<String> {
     let mut api = HistoryApiClient::new(visitor.transport.clone());
-    // The page is of use also without these.
+    // The page is still useful without these services, so an error is ignored.
     let Ok(found) = api.list_removed_logs(RemovedLogsRequest { name: stack.to_owned() }).await else {
         return Vec::new();
     };
@@ -180,45 +185,52 @@ fn render_state(text: &str) -> Markup {
 
 async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> Result<()> {
     let query = LogQuery::parse(fields)?;
-    // The last lines of a task may be after the range, or may not match.
+    // With a search or an end of the period, the last lines of a task may not be the wanted ones. Then the
+    // whole log is read.
     let tail = (query.search.is_empty() && query.until == 0).then_some(MAX_LINES as u64);
     let follow = query.until == 0 || query.until > read_clock();
     let mut entries = stream::select_all(query.open(visitor, follow, tail).await?);
     output.send(render_state("New lines appear as they are written.")).await;
+    // The newest lines that are not sent yet, with their plain texts, sorted by time.
     let mut lines = VecDeque::<(LogEntry, String)>::new();
     let mut sends = tokio::time::interval(SEND_INTERVAL);
     sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        // Collect lines in the order of their times, and send them at each tick. `end` is the result of the
-        // logs once they have ended, and `None` after a tick.
-        let end = tokio::select! {
-            entry = entries.next() => match entry {
+    let result = loop {
+        tokio::select! {
+            next = entries.next() => match next {
                 Some(Ok(entry)) => {
                     if let Some(text) = query.filter(&entry) {
-                        lines.insert(lines.partition_point(|(known, _)| known.at <= entry.at), (entry, text));
+                        let index = lines.partition_point(|(known, _)| known.at <= entry.at);
+                        lines.insert(index, (entry, text));
                         lines.drain(..lines.len().saturating_sub(MAX_LINES));
                     }
-                    continue;
                 }
-                end => Some(end.transpose().map(drop)),
+                Some(Err(status)) => break Err(status),
+                None => break Ok(()),
             },
-            _ = sends.tick(), if !lines.is_empty() => None,
-        };
-        let batch = html! {
-            div #lines data-append {
-                @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) }
+            _ = sends.tick(), if !lines.is_empty() => {
+                output.send(take_batch(&mut lines, &query.search)).await;
             }
-        };
-        output.send(batch).await;
-        if let Some(result) = end {
-            return result;
+        }
+    };
+    output.send(take_batch(&mut lines, &query.search)).await;
+    result
+}
+
+/// Empties `lines`, and renders them as an element whose content the browser appends to its log.
+fn take_batch(lines: &mut VecDeque<(LogEntry, String)>, search: &str) -> Markup {
+    html! {
+        div #lines data-append {
+            @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, search)) }
         }
     }
 }
 
+/// Renders a line, shortened to `MAX_LINE_LENGTH`, and marks the first match of `search`. `text` is the line
+/// without colours. The time in `entry` is in nanoseconds.
 fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
     let shown = text.char_indices().nth(MAX_LINE_LENGTH).map_or(text, |(end, _)| &text[..end]);
-    // Only ASCII letters change, so both texts have their characters at the same places.
+    // `to_ascii_lowercase` keeps all byte offsets, so the position of the match is also valid in `shown`.
     let found = if search.is_empty() { None } else { shown.to_ascii_lowercase().find(search) };
     let (before, rest) = shown.split_at(found.unwrap_or(shown.len()));
     let (marked, after) = rest.split_at(if found.is_some() { search.len() } else { 0 });
@@ -227,7 +239,8 @@ fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
     html! {
         div data-at=(entry.at / 1000) class=[(entry.stream == "wharf").then_some("c11")] {
             (render_time(entry.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (entry.task) } " "
-            // A match is easier to see without colours.
+            // Colours are kept only for a complete line without a search, because a match is easier to see
+            // without them.
             @if search.is_empty() && shown.len() == text.len() {
                 span { (render_coloured(&String::from_utf8_lossy(&entry.line))) }
             } @else {
@@ -242,21 +255,29 @@ fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
     }
 }
 
+/// Log stream whose next entry has already been read, so that its time can be compared.
+struct PeekedStream {
+    next: LogEntry,
+    rest: Streaming<LogEntry>,
+}
+
 /// Returns all lines that match as text, sorted by their times.
 pub(crate) async fn read_as_text(
     visitor: &Visitor,
     query: LogQuery,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
-    // Merge the sorted streams. Each source is a pair of its next entry and the rest of its stream.
+    // Each stream is sorted, so they are merged by always taking the oldest of their next entries.
     let mut sources = Vec::new();
-    for mut entries in query.open(visitor, false, None).await? {
-        sources.extend(entries.message().await?.map(|first| (first, entries)));
+    for mut rest in query.open(visitor, false, None).await? {
+        if let Some(next) = rest.message().await? {
+            sources.push(PeekedStream { next, rest });
+        }
     }
     Ok(stream::try_unfold((query, sources), |(query, mut sources)| async move {
-        while let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].0.at) {
-            let entry = match sources[oldest].1.message().await? {
-                Some(next) => std::mem::replace(&mut sources[oldest].0, next),
-                None => sources.swap_remove(oldest).0,
+        while let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].next.at) {
+            let entry = match sources[oldest].rest.message().await? {
+                Some(following) => std::mem::replace(&mut sources[oldest].next, following),
+                None => sources.swap_remove(oldest).next,
             };
             if let Some(text) = query.filter(&entry) {
                 let time = Timestamp::from_nanosecond(entry.at.into()).unwrap_or_default();

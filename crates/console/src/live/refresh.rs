@@ -23,12 +23,13 @@ use crate::{
     route::Route,
 };
 
-/// Shortest and longest time between two loads. Some changes, such as the free space of a controller's disk,
-/// cause no notification.
+/// Shortest time between two loads.
 const MIN_INTERVAL: Duration = Duration::from_millis(150);
+/// Time after which a page is loaded again without a notification. Some changes, such as the free space of a
+/// controller's disk, cause none.
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a load is at least this many times as long as the load. So a page of a large and busy
-/// cluster cannot keep a controller busy.
+/// The pause after a load is this many times as long as the load, up to twice `MAX_INTERVAL`. So a page of a
+/// large and busy cluster cannot keep a controller busy.
 const PAUSE_FACTOR: u32 = 4;
 /// Delay before a watch that has ended is opened again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -38,6 +39,7 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
     let changed = Arc::new(Notify::new());
     let mut meters = Meters::new();
     let mut sent = String::new();
+    // The requests whose objects are watched, and one background task for each.
     let mut watched = Vec::new();
     let mut watches = JoinSet::new();
     loop {
@@ -51,7 +53,7 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
         }
         match view.retry_hint {
             RetryHint::Changes => {}
-            // The page connects again.
+            // Returning closes the WebSocket, so the page connects again.
             RetryHint::OtherController => return sleep(RETRY_DELAY).await,
             RetryHint::Nothing => {
                 // Stay connected but idle. A reconnect would only be refused again.
@@ -71,7 +73,7 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
         let latest = Instant::now() + MAX_INTERVAL;
         let mut due = std::pin::pin!(async {
             sleep_until(earliest).await;
-            // A timeout is as good as a notification.
+            // The page is loaded again after a notification, and also after the timeout.
             let _ = tokio::time::timeout_at(latest, changed.notified()).await;
         });
         loop {
@@ -83,11 +85,12 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
     }
 }
 
-/// Notifies of each change. The first messages of a watch cover the time since the page was loaded.
+/// Notifies `changed` of each change of the objects in `request`. A new watch begins with messages too, so a
+/// change between the load of the page and the start of the watch is not missed.
 async fn watch(visitor: Visitor, request: GetRequest, changed: Arc<Notify>) {
     let mut subscription = Subscription::new(&visitor.client(), request).with_interval(RETRY_DELAY);
     loop {
-        // The next load shows the reason of a failure.
+        // A failure is ignored here, because the next load of the page shows its reason.
         if let Ok(Message::Received(_) | Message::Closed(_)) = subscription.next().await {
             changed.notify_one();
         }

@@ -28,17 +28,19 @@ use crate::{
     route::Fields,
 };
 
+/// Starts bash if the container has it, and otherwise sh.
 const COMMAND: [&str; 3] = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
 /// Shortest time between two pictures of the screen.
 const FRAME_INTERVAL: Duration = Duration::from_millis(16);
 /// Additional pause for each line that has left the screen. A flood of output then skips lines, so that
 /// Ctrl+C does not wait for the browser.
 const LINE_PAUSE: Duration = Duration::from_micros(500);
-/// A few bytes of output can repeat a character thousands of times. So output is interpreted in slices, and
-/// other visitors get their turn after this time.
+/// Time after which the interpretation of output yields to other tokio tasks. A few bytes of output can
+/// repeat a character thousands of times, so the time is checked after each slice of `SLICE_BYTES`.
 const MAX_WORK_TIME: Duration = Duration::from_millis(2);
 const SLICE_BYTES: usize = 32;
-/// Number of keys and of the terminal's answers that can wait for the shell.
+/// Number of messages that can wait for the shell: keys, and the terminal's replies to queries such as the
+/// cursor position.
 const SEND_QUEUE: usize = 16;
 /// Signal of a terminal that is closed.
 const SIGHUP: i32 = 1;
@@ -75,7 +77,8 @@ async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut
             sleep(pause).await;
         }
     };
-    // The directions are independent. A shell may read no more input until its output is taken.
+    // Input and output run concurrently, because a shell may read no more input until its output is taken.
+    // `None` means that the browser has left while the shell still runs.
     let ended = tokio::select! {
         ended = read_output(&mut frames, &shell, &terminal, &changed) => Some(ended),
         () = forward_input(input, &shell, &terminal, &changed) => None,
@@ -86,7 +89,7 @@ async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut
             shell.send(Frame::Signal(SIGHUP).into()).await.ok()?;
             read_output(&mut frames, &shell, &terminal, &changed).await.ok()
         };
-        // Nobody is left to whom a failure could be shown.
+        // The browser has left, so a failure or a timeout is ignored.
         return Ok(timeout(HANGUP_TIMEOUT, hang_up).await.ok().flatten().unwrap_or_default());
     };
     let picture = terminal.lock().render();
@@ -111,11 +114,12 @@ async fn forward_input(
             }
             _ => continue,
         };
-        // This fails when the shell has ended, which its output shows.
+        // Sending fails if the shell has ended, which `read_output` reports.
         let _ = shell.send(frame.into()).await;
     }
 }
 
+/// Feeds the shell's output to the terminal until the shell ends, and returns a sentence about its end.
 async fn read_output(
     frames: &mut Frames,
     shell: &mpsc::Sender<ClientFrame>,
@@ -125,16 +129,17 @@ async fn read_output(
     while let Some(frame) = frames.next().await? {
         match frame {
             server_frame::Frame::Output(bytes) | server_frame::Frame::ErrorOutput(bytes) => {
-                let mut pause = Instant::now() + MAX_WORK_TIME;
+                let mut yield_at = Instant::now() + MAX_WORK_TIME;
                 for slice in bytes.chunks(SLICE_BYTES) {
                     let answers = terminal.lock().write(slice);
                     if !answers.is_empty() {
-                        // A program that asks without reading the answers loses them.
+                        // The replies are dropped if the queue is full, so a process that reads no input
+                        // cannot block this loop.
                         let _ = shell.try_send(Frame::Input(answers.into()).into());
                     }
-                    if Instant::now() > pause {
+                    if Instant::now() > yield_at {
                         tokio::task::yield_now().await;
-                        pause = Instant::now() + MAX_WORK_TIME;
+                        yield_at = Instant::now() + MAX_WORK_TIME;
                     }
                 }
                 changed.notify_one();

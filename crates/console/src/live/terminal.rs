@@ -1,4 +1,5 @@
-//! Interprets the output of a program in a terminal, and renders the screen as HTML.
+//! Emulates a terminal: interprets the output of a process, and renders the screen as HTML. Each such
+//! rendering is a "picture", which replaces the previous one in the browser.
 
 use std::num::NonZeroU16;
 
@@ -8,7 +9,7 @@ use wharf_proto::v1::WindowSize;
 
 /// Largest number of lines that leave the screen between two pictures and are kept.
 const MAX_SCROLLED_LINES: usize = 1000;
-/// Largest number of bytes of answers to one piece of output.
+/// Size from which further queries in one piece of output get no reply.
 const MAX_ANSWER_BYTES: usize = 256;
 
 /// Size of a terminal, within the limits.
@@ -33,7 +34,7 @@ impl From<Size> for WindowSize {
     }
 }
 
-/// Answers to the questions that shells and editors ask their terminal.
+/// Pending replies to the queries that shells and editors send to their terminal as CSI escape sequences.
 #[derive(Default)]
 struct QueryReplies(String);
 
@@ -49,11 +50,12 @@ impl Callbacks for QueryReplies {
         let (row, column) = screen.cursor_position();
         match (prefix, parameters, command) {
             _ if self.0.len() > MAX_ANSWER_BYTES => {}
-            // The position of the cursor.
+            // `ESC [ 6 n` asks for the position of the cursor, counted from 1. After a write to the last
+            // column, the cursor is beyond it, so the column is clamped.
             (None, [[6]], 'n') => {
                 self.0.push_str(&format!("\x1b[{};{}R", row + 1, (column + 1).min(screen.size().1.get())));
             }
-            // The kind of terminal: a VT100 with advanced video.
+            // `ESC [ c` asks for the kind of terminal: a VT100 with advanced video.
             (None, [] | [[0]], 'c') => self.0.push_str("\x1b[?1;2c"),
             _ => {}
         }
@@ -98,6 +100,7 @@ impl Terminal {
     pub(super) fn render(&mut self) -> Markup {
         let screen = self.0.screen_mut();
         let mut scrolled = Vec::new();
+        // Scroll the view back so that each of these lines becomes row 0 in turn, the oldest first.
         for distance in (1..=screen.scrollback_len()).rev() {
             screen.set_scrollback(distance);
             scrolled.push(render_row(screen, 0, None));
@@ -154,7 +157,8 @@ fn find_style(cell: &Cell, is_cursor: bool) -> Style {
     style
 }
 
-/// Returns a colour of xterm's palette from number 16 on: a cube with 6 steps, and then 24 greys.
+/// Returns red, green and blue for a colour of xterm's palette from number 16 on: a cube of 6 × 6 × 6
+/// colours, and then 24 greys.
 fn look_up_colour(number: u8) -> [u8; 3] {
     match number.saturating_sub(16) {
         index @ 0..216 => {
@@ -168,22 +172,28 @@ fn format_colour(parts: [u8; 3]) -> String {
     format!("#{}", hex::encode(parts))
 }
 
+/// Renders a row. `cursor` is the column of the cursor, if it is in this row.
 fn render_row(screen: &Screen, row: u16, cursor: Option<u16>) -> Markup {
+    // Adjacent cells with the same style, and their text.
     let mut runs: Vec<(Style, String)> = Vec::new();
-    // Most cells are blank, and copied lines must not end with spaces.
+    // The row ends after its last visible cell or the cursor, because most cells are blank, and copied lines
+    // must not end with spaces.
     let is_visible = |cell: &Cell| {
         !matches!(cell.contents(), "" | " ") || cell.inverse() || cell.bgcolor() != Color::Default
     };
-    let last =
+    let last_visible =
         (0..screen.size().1.get()).rev().find(|column| screen.cell(row, *column).is_some_and(is_visible));
-    for column in 0..last.max(cursor).map_or(0, |last| last + 1) {
+    let text_width = last_visible.map_or(0, |column| column + 1);
+    let width = cursor.map_or(text_width, |column| text_width.max(column + 1));
+    for column in 0..width {
+        // A wide character takes two cells, and the first one has its text.
         let Some(cell) = screen.cell(row, column).filter(|cell| !cell.is_wide_continuation()) else {
             continue;
         };
         let style = find_style(cell, cursor == Some(column));
         let text = if cell.has_contents() { cell.contents() } else { " " };
         match runs.last_mut() {
-            Some((last, run)) if *last == style => run.push_str(text),
+            Some((run_style, run)) if *run_style == style => run.push_str(text),
             _ => runs.push((style, text.to_owned())),
         }
     }

@@ -38,6 +38,7 @@ pub(crate) fn render_placeholder(task: &Task) -> Markup {
 
 /// Streams of readings.
 pub(super) struct Meters {
+    /// Background readers by the ID of the measured task. Dropping one stops it.
     streams: BTreeMap<String, AbortOnDropHandle<()>>,
     sender: mpsc::Sender<Markup>,
     readings: mpsc::Receiver<Markup>,
@@ -49,7 +50,7 @@ impl Meters {
         Meters { streams: BTreeMap::new(), sender, readings }
     }
 
-    /// Measures these tasks from now on.
+    /// Measures exactly these tasks from now on. A stream that has failed is started again.
     pub(super) fn measure(&mut self, visitor: &Visitor, tasks: &[String]) {
         self.streams.retain(|task, stream| tasks.contains(task) && !stream.is_finished());
         for task in tasks {
@@ -79,7 +80,11 @@ async fn read_usage(visitor: Visitor, task: String, readings: mpsc::Sender<Marku
     let mut loads = VecDeque::new();
     while let Ok(Some(frame)) = session.frames.next().await {
         let Frame::Usage(usage) = frame else { continue };
-        loads.extend(previous.and_then(|previous| compute_load(&previous, &usage)));
+        if let Some(previous) = &previous
+            && let Some(load) = compute_load(previous, &usage)
+        {
+            loads.push_back(load);
+        }
         loads.drain(..loads.len().saturating_sub(CHART_SECONDS));
         if readings.send(render_reading(&task, &usage, &loads)).await.is_err() {
             return;
@@ -88,7 +93,8 @@ async fn read_usage(visitor: Visitor, task: String, readings: mpsc::Sender<Marku
     }
 }
 
-/// Returns the share of one CPU that was used between two readings, in thousandths.
+/// Returns the share of one CPU that was used between two readings, in thousandths. `cpu` and `at` are in
+/// nanoseconds.
 fn compute_load(before: &Usage, after: &Usage) -> Option<u64> {
     after.cpu.saturating_sub(before.cpu).checked_div(after.at.saturating_sub(before.at) / 1000)
 }

@@ -57,18 +57,18 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
         empty: "Only the certificates of admins have access.",
         command: "wharf user ls",
     };
-    let accounts = table.render_matching(filter, &accounts, |record| {
+    let account_table = table.render_matching(filter, &accounts, |record| {
         let account = if let Some(Value::Account(account)) = &record.value {
             account.clone()
         } else {
             Default::default()
         };
         let name = html! { a href=(link("audit", "user", &record.name)) { span .long { (record.name) } } };
-        let joined = groups.iter().filter(|group| account.groups.contains(&group.name));
-        let roles: BTreeSet<&str> =
-            account.roles.iter().chain(joined.flat_map(list_group_roles)).map(String::as_str).collect();
+        let own_groups = groups.iter().filter(|group| account.groups.contains(&group.name));
+        let effective_roles: BTreeSet<&str> =
+            account.roles.iter().chain(own_groups.flat_map(list_group_roles)).map(String::as_str).collect();
         let roles = html! {
-            code { (Vec::from_iter(roles).join(", ")) }
+            code { (Vec::from_iter(effective_roles).join(", ")) }
             @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) }
         };
         let question = format!("Remove {}? Its access ends at once.", record.name);
@@ -98,13 +98,13 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
         empty: "There are no groups.",
         command: "wharf group ls",
     };
-    let groups = table.render_matching(filter, &groups, |record| {
+    let group_table = table.render_matching(filter, &groups, |record| {
         (record.name.clone(), cells![record.name, html! { code { (list_group_roles(record).join(", ")) } }])
     });
     let content = html! {
         (render_list_heading("Users", "People, tokens of programs, and current logins.", filter))
-        section #accounts aria-label="Users" { (form) div #invitation role="status" data-keep {} (accounts) }
-        section #groups { h2 { "Groups" } (groups) }
+        section #accounts aria-label="Users" { (form) div #invitation role="status" data-keep {} (account_table) }
+        section #groups { h2 { "Groups" } (group_table) }
         (render_commands(&[
             ("Change roles", "wharf user set NAME --add-role deploy:STACK"),
             ("Add a token", "wharf auth token add NAME --role view:STACK"),
@@ -157,7 +157,8 @@ fn render_form(groups: &[AccessRecord]) -> Markup {
     }
 }
 
-/// Renders the code of a new user. It stays on the page until that is left, and is stored nowhere.
+/// Renders the one-time login code of a new user. The code is stored nowhere, and is visible only until the
+/// visitor leaves the page.
 pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup {
     html! {
         div #invitation role="status" {

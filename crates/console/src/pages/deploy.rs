@@ -1,4 +1,8 @@
-//! The editor for a Compose file, its errors, and its plan.
+//! The page with the editor for a Compose file, and the HTML for its errors and its plan. `compose.rs`
+//! handles the editor's requests.
+//!
+//! The editor shows one file of a stored project, which is the copy of a stack's files that the cluster keeps
+//! from the last apply. Without such a project, the user pastes a file.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +54,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     visitor.require(Action::Deploy)?;
     let stack = query.get("stack");
     let client = visitor.client();
-    let (project, source) = match stack {
+    let (project, git_source) = match stack {
         "" => (None, None),
         _ => (client.read_project(stack).await?, find_source(visitor, stack).await?),
     };
@@ -78,10 +82,11 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             "The cluster has no file of this stack. Docker's clients and older ones store none. Paste or open it."
         }
     };
-    // HTML drops a line feed at the beginning of a text area.
+    // HTML drops a line feed at the beginning of a text area. So each one starts with an extra "\n", which
+    // protects a line feed that belongs to the text.
     let content = html! {
         (render_heading(&title, &format!("{summary} Nothing changes until you apply its plan.")))
-        @if source.is_some() {
+        @if git_source.is_some() {
             div .card .problem .warning {
                 p {
                     "This stack follows "
@@ -154,7 +159,8 @@ async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>>
     Ok(services.into_iter().filter(is_rolled_back).map(|service| service.name).collect())
 }
 
-/// Returns the editor's content for one file of a project; without a name, for its main Compose file.
+/// Returns the editor's content for one file of a project. It opens the main Compose file if `file` is empty,
+/// or if it is the env file, which has its own field.
 fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<EditorContent> {
     let variables_file = find_variables_file(project, stack);
     let path = match project.compose_files().first() {
@@ -173,10 +179,13 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Edit
         .collect();
     // Compose files come first.
     files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
+    // Yields `deploy?stack=STACK&file=FILE`.
     let link_file = |file: &str| {
         format!("{}&{}", link("deploy", "stack", stack), link("", "file", file).trim_start_matches('?'))
     };
     let head = html! {
+        // `compose.rs` and `compose/recent.rs` read these fields. `opened` identifies this page in the cache
+        // of projects, and `shown` detects changes by somebody else.
         input type="hidden" name="stack" value=(stack);
         input type="hidden" name="opened" value=(read_clock());
         input type="hidden" name="path" value=(path);
@@ -298,9 +307,8 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
             }
         }
         @for failure in &plan.unplaced {
-            @let tasks = if failure.tasks == 0 { "any task".to_owned() }
-            else { count(failure.tasks, "task") }
-            ;
+            @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
+            // Tasks that only wait for another service are no reason for a warning.
             @if failure.is_wait() {
                 p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) }
             } @else {

@@ -26,14 +26,17 @@ use crate::{
 };
 
 pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
-    let (mut jobs, mut volumes, problems, work) = tokio::try_join!(
+    let (mut jobs, mut volumes, problems, volume_jobs) = tokio::try_join!(
         visitor.get::<Service>(list_request(Kind::Service)),
         visitor.get::<Volume>(list_request(Kind::Volume)),
         visitor.list_problems(""),
         volume::read_jobs(visitor),
     )?;
+    // `RUN_STACK` collects the containers that were started without a Compose file, which are not listed
+    // here.
     jobs.retain(|service| service.is_job() && service.stack != RUN_STACK);
-    // Jobs with problems come first. All others keep their order.
+    // Jobs with problems come first. `Bad` and `Warning` are less than `Busy`, and `min` makes all other
+    // tones equal, so those jobs keep their order.
     jobs.sort_by_key(|job| judge_service(job, &problems).0.min(Tone::Busy));
     volumes.retain(|volume| volume.backups_declared || volume.last_backup.is_some());
     let rights = &visitor.rights;
@@ -50,11 +53,11 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         empty: "There are no jobs. A service becomes one with x-wharf-schedule in its section deploy.",
         command: "wharf get jobs",
     };
-    let jobs = table.render_matching(filter, &jobs, |job| render_job_row(job, &problems, rights));
+    let job_table = table.render_matching(filter, &jobs, |job| render_job_row(job, &problems, rights));
     let content = html! {
         (render_list_heading("Jobs and backups", "What runs by time, and how it went.", filter))
-        (volume::render_jobs(&work, &volumes, rights))
-        section #jobs { h2 { "Jobs" } (jobs) }
+        (volume::render_jobs(&volume_jobs, &volumes, rights))
+        section #jobs { h2 { "Jobs" } (job_table) }
         section #backups { h2 { "Backups" } (render_backups(&volumes, rights, filter)) }
     };
     let watches = vec![list_request(Kind::Service), list_request(Kind::Volume)];
@@ -70,11 +73,13 @@ fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
             }
         }
         None if job.has_runs() => html! { span .muted { "none yet" } },
+        // A job without a schedule or parameters has no list of runs, so the state of its service is shown.
         None => {
             let (tone, state) = judge_service(job, problems);
             render_state(tone, state)
         }
     };
+    // One mark for each kept run before the last one, the oldest first.
     let earlier = html! {
         span .runs {
             @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
@@ -87,6 +92,7 @@ fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
         (render_next_run(job))
         @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } }
     };
+    // A job with parameters needs values for them, which a button cannot provide.
     let may_run = rights.allows(Action::Restart, &job.stack) && job.parameters().is_empty();
     let run = html! { @if may_run { (buttons::render_run(&job.name)) } };
     (
@@ -168,6 +174,7 @@ pub(super) fn render_runs(job: &Service) -> Markup {
             run.state(),
             Some(ExecutionState::Running | ExecutionState::Skipped | ExecutionState::Waiting)
         );
+        // For a run that has ended, `since` is the time of its end.
         let took = match run.since.saturating_sub(run.started) / 1000 {
             _ if !has_ended => String::new(),
             seconds @ 0..120 => format!("{seconds} s"),

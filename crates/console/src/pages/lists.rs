@@ -1,5 +1,5 @@
-//! Generic list pages, which are rendered from the description of a kind of object, such as networks or
-//! secrets.
+//! Generic list pages, such as that of networks. `wharf_proto::kinds` describes them: a `Page` has the texts
+//! and the kinds of objects, and each object provides its own row through the trait `Described`.
 
 use futures::future::try_join_all;
 use maud::{Markup, html};
@@ -24,6 +24,7 @@ pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -
     let requests: Vec<_> = page.kinds.iter().map(|kind| visitor.get::<Object>(list_request(*kind))).collect();
     let objects: Vec<Object> = try_join_all(requests).await?.into_iter().flatten().collect();
     let messages: Vec<_> = objects.iter().filter_map(Object::message).collect();
+    // Each cell contains its heading, so the columns are taken from the first row.
     let columns = messages.first().map(|first| list_columns(*first)).unwrap_or_default();
     let list = render_list(page, &columns, filter, &messages, |message| {
         (message.key().into_owned(), render_cells(*message))

@@ -15,13 +15,16 @@ use crate::{
 /// Largest number of removed services that the page offers.
 const MAX_REMOVED: usize = 100;
 
-pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
-    let query = LogQuery::parse(fields)?;
-    let services: Vec<Service> =
-        visitor.get(GetRequest { brief: true, ..list_request(Kind::Service) }).await?;
-    let selected = query.list_sources(visitor).await?;
-    // Value and label of each check box.
+/// Returns the value and the label of each check box, in this order: selected tasks, existing services,
+/// removed services if the query includes them, and other selected names.
+async fn list_choices(
+    visitor: &Visitor,
+    query: &LogQuery,
+    services: Vec<Service>,
+    selected: &[String],
+) -> Result<Vec<(String, String)>> {
     let mut choices: Vec<(String, String)> = Vec::new();
+    // The name of a service is `STACK/NAME`, so a value without a slash is the ID of a task.
     for id in selected.iter().filter(|source| !source.contains('/')) {
         let label = match visitor.find::<Task>(Kind::Task, id).await {
             Ok(task) => format!("{} (task {id})", task.name),
@@ -36,12 +39,21 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     choices.extend(
         removed.into_iter().take(MAX_REMOVED).map(|name| (name.clone(), format!("{name} (removed)"))),
     );
-    // The address can name a service that is gone.
-    for name in &selected {
+    // The URL can name a service that is gone. It gets a box too, so that the user can deselect it.
+    for name in selected {
         if choices.iter().all(|(value, _)| value != name) {
             choices.push((name.clone(), name.clone()));
         }
     }
+    Ok(choices)
+}
+
+pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
+    let query = LogQuery::parse(fields)?;
+    let services: Vec<Service> =
+        visitor.get(GetRequest { brief: true, ..list_request(Kind::Service) }).await?;
+    let selected = query.list_sources(visitor).await?;
+    let choices = list_choices(visitor, &query, services, &selected).await?;
     let chosen: Vec<&str> = choices
         .iter()
         .filter(|(value, _)| selected.contains(value))

@@ -67,7 +67,8 @@ fn judge_node(node: &Node) -> (Tone, String) {
     (tone, text)
 }
 
-/// Renders nodes, those with problems first. With `rights`, an admin gets buttons.
+/// Renders nodes, those with problems first. The column with buttons is shown only if `rights` are those of
+/// an admin.
 pub(super) fn render_list(
     nodes: &[Node],
     used: &BTreeMap<String, NodeUse>,
@@ -79,6 +80,8 @@ pub(super) fn render_list(
     let has_actions = rights.is_some_and(Rights::is_admin);
     let columns = if has_actions { &columns[..] } else { &columns[..columns.len() - 1] };
     let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node), node)).collect();
+    // `Bad` and `Warning` are less than `Busy`. `min` makes all other tones equal, so those nodes keep their
+    // order.
     nodes.sort_by_key(|((tone, _), _)| *tone.min(&Tone::Busy));
     let table = Table {
         name: "nodes",
@@ -97,8 +100,8 @@ pub(super) fn render_list(
     })
 }
 
-/// Renders the use of CPUs, memory and the fullest disk, with the reservations. A node that is down or old
-/// reports no use.
+/// Renders the use of CPUs, memory and the fullest disk, in this order, with the reservations. `used` is
+/// `None` if the node is down or its agent is too old to report its use.
 fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
     let (cpus, memory) =
         node.description.as_ref().map_or((0, 0), |machine| (machine.nano_cpus, machine.memory));
@@ -113,6 +116,7 @@ fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
         }
     };
     let disks = used.iter().flat_map(|used| &used.disks);
+    // The disk with the smallest free share, in thousandths of its size.
     let fullest = disks.min_by_key(|disk| disk.available.checked_div(disk.size / 1000).unwrap_or(u64::MAX));
     let reserved = node.reserved.unwrap_or_default();
     [
@@ -151,7 +155,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let own_tasks = GetRequest { node: node.id.clone(), ..list_request(Kind::Task) };
     let used = graphs::load_node_use(visitor).await;
     let machine = node.description.clone().unwrap_or_default();
-    // The last disk has the volumes.
+    // The graph of the disk space refers to the disk with the volumes, which the node reports last.
     let disk = used.get(&node.id).and_then(|used| used.disks.last()).map_or(0, |disk| disk.size);
     let limits = Limits { nano_cpus: machine.nano_cpus, memory: machine.memory, disk };
     let (tasks, events, graphs) = tokio::try_join!(
@@ -159,10 +163,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         visitor.get::<Event>(list_request(Kind::Event)),
         async { Ok(graphs::load(visitor, query, Subject::Node(&node.name), limits).await) },
     )?;
+    // The figure for the disk is empty if the node reports none.
     let figures = ["CPUs in use", "Memory in use", "Disk in use"]
         .into_iter()
         .zip(render_use(&node, used.get(&node.id)));
     let mut problems = visitor.list_problems("").await?;
+    // Show the node's own problems, and the problems that they have caused.
     let own_problem_ids: Vec<String> = problems
         .iter()
         .filter(|problem| problem.node == node.name)

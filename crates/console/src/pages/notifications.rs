@@ -1,4 +1,8 @@
-//! The page of notifications: their targets (channels) with the sent messages, silences, and past problems.
+//! The page of notifications. It shows:
+//!
+//! * targets: the channels, such as a chat or a webhook, that get messages about problems;
+//! * silences: rules that suppress the messages about some problems for a while;
+//! * the messages that were sent, and the problems that have ended.
 
 use maud::{Markup, html};
 use wharf_client::MAX_MESSAGE_BYTES;
@@ -41,7 +45,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         ProblemApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = ListProblemsRequest { stack: String::new(), past: true };
     let mut past = api.list_problems(request).await?.into_inner().problems;
-    // An older leader answers with the present problems.
+    // A leader of an older version ignores `past` and answers with the present problems, so drop those.
     past.retain(|problem| problem.ended > 0);
     let content = html! {
         (render_list_heading(
@@ -123,6 +127,7 @@ fn render_targets(targets: &[Target], filter: &str) -> Markup {
             }
             @if target.waiting > 0 { small { "Waiting messages: " (target.waiting) } }
         };
+        // A target with an interval is a heartbeat: its URL is called regularly, and it gets no messages.
         let gets = html! {
             @if target.interval > 0 { "a call every " (format_duration(target.interval)) }
             @else if target.critical_only { "critical problems" }
@@ -212,6 +217,7 @@ fn render_silences(silences: &[Silence], rights: &Rights, filter: &str) -> Marku
                 @if name.is_empty() { span .muted { "any" } } @else { span .subject { (name) } }
             }
         };
+        // Setting the same silence with 0 hours ends it.
         let fields = [("problem", problem.as_str()), ("stack", stack), ("node", node), ("hours", "0")];
         let end = html! {
             @if may_silence(rights, stack) {

@@ -1,4 +1,5 @@
-//! The list of routes and their certificates, and the page of a route.
+//! The list of routes and their certificates, and the page of a route. A route tells the nodes' HTTP proxies
+//! which service gets the requests for a host name.
 
 use maud::{Markup, html};
 use tonic::Status;
@@ -35,6 +36,8 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         visitor.list_problems(""),
     )?;
     let traffic = if routes.is_empty() { None } else { graphs::load_traffic(visitor).await };
+    // Routes with problems come first: `Bad` and `Warning` are less than `Busy`, and `min` makes all other
+    // tones equal.
     routes.sort_by_cached_key(|route| {
         (judge_route(route, &problems).0.min(Tone::Busy), route.name().into_owned())
     });
@@ -87,6 +90,8 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     Ok(View { watches: vec![list_request(Kind::Service)], ..View::new("Routes", "routes", content) })
 }
 
+/// Returns the tone and the word for the state of a route. `problems` are those that the cluster has
+/// reported. `route.problem` is only the current reason why requests do not pass.
 fn judge_route(route: &Route, problems: &[Problem]) -> (Tone, &'static str) {
     let name = route.name();
     if route.unusable {
@@ -98,6 +103,7 @@ fn judge_route(route: &Route, problems: &[Problem]) -> (Tone, &'static str) {
         Some(tone) => (tone, "failing"),
         // The service may be starting, or stopped on purpose.
         None if !route.problem.is_empty() => (Tone::Warning, "not serving"),
+        // The service has scaled to zero, and the next request starts it.
         None if route.asleep => (Tone::Quiet, "asleep"),
         None => (Tone::Good, "serving"),
     }
@@ -128,6 +134,7 @@ fn render_certificates(certificates: &[SiteCertificate], rights: &Rights, filter
             _ => Tone::Bad,
         };
         let others: Vec<&str> = hosts.iter().filter(|host| *host != name).map(String::as_str).collect();
+        // The cluster cannot renew a certificate that a user has provided.
         let renew = html! {
             @if rights.is_admin() && issuer != "user" && state != "unused" {
                 (buttons::render_renew(name))
@@ -147,6 +154,7 @@ fn render_certificates(certificates: &[SiteCertificate], rights: &Rights, filter
 
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let name = query.get("name");
+    // The name of a route starts with `STACK/`.
     let stack = name.split('/').next().unwrap_or_default();
     let route = visitor.list_routes(stack).await?.into_iter().find(|route| route.name() == name);
     let route = route.ok_or_else(|| Status::not_found(format!("there is no route {name}")))?;
@@ -205,7 +213,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     Ok(View { watches, ..View::new(&format!("Route {name}"), "routes", content) })
 }
 
-/// Returns whether a name of a certificate, which may be a wildcard, is a host of a route with HTTPS.
+/// Returns whether a name in a certificate covers an HTTPS host of a route. `*.example.org` covers
+/// `shop.example.org`.
 fn is_served(route: &Route, name: &str) -> bool {
     let mut hosts = route.urls.iter().filter_map(|url| url.strip_prefix("https://")?.split(':').next());
     hosts.any(|host| {

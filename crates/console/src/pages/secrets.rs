@@ -23,8 +23,10 @@ pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -
     columns.push(Column::Actions);
     let list = lists::render_list(page, &columns, filter, &files, |file| {
         let StoredFile { kind, name, .. } = file;
-        // A stack's secrets and configs are removed through its Compose file. A name with a slash belongs to
-        // a key for SOPS, of which nobody has a copy.
+        // There is no button for a secret or config that:
+        // * a stack declares, because it is removed through the Compose file;
+        // * has a slash in its name, which marks a key for SOPS, of which nobody has a copy;
+        // * is still in use.
         let may_remove = file.stack.is_empty()
             && !name.contains('/')
             && file.used_by.is_empty()

@@ -1,4 +1,8 @@
 //! The page of a service: its tasks, its update, its versions and its settings.
+//!
+//! A standalone container appears as a service in the stack `RUN_STACK`, and gets fewer buttons.
+//! `service.owner` is the stack whose roles apply. It differs from `service.stack` for a container that names
+//! a stack in a label.
 
 use maud::{Markup, html};
 use wharf_cluster::{
@@ -49,7 +53,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let own = problems.iter().filter(|problem| problem.service == service.name);
     let causes: Vec<String> = own.map(|problem| problem.cause.clone()).collect();
     problems.retain(|problem| problem.service == service.name || causes.contains(&problem.id));
-    // The routes of a standalone container belong to the stack of its owner.
+    // The routes of a standalone container belong to `service.owner`, not to `RUN_STACK`, so all routes are
+    // listed for it.
     let stack = if service.stack == RUN_STACK { "" } else { &service.stack };
     let routes = visitor.list_routes(stack).await?;
     let (mut ended, current): (Vec<Task>, Vec<Task>) =
@@ -64,6 +69,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             div {
                 h1 {
                     a href=(link("stack", "name", &service.owner)) { (service.owner) }
+                    // The rest of `STACK/NAME`, including the slash.
                     (service.name.strip_prefix(&service.stack).unwrap_or_default())
                 }
                 p .muted {
@@ -118,6 +124,7 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let allows = |action| service.stack != RUN_STACK && rights.allows(action, &service.stack);
     let mode = service.spec.as_ref().and_then(|spec| spec.mode);
     html! {
+        // A job with parameters needs values for them, which a button cannot provide.
         @if allows(Action::Restart) && service.parameters().is_empty() {
             @if service.is_job() {
                 (buttons::render_run(&service.name))
@@ -133,12 +140,13 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
 
 fn render_image_form(service: &Service, rights: &Rights) -> Markup {
     let image = service_image(service);
+    // The browser replaces `{image}` in the question by the entered value.
     let question = format!(
         "Replace the tasks of {} with ones of {{image}}? Its Compose file stays as it is.",
         service.name
     );
     html! {
-        // A command in the container of another service has no image.
+        // A job that runs a command in the container of another service has no image to change.
         @if service.stack != RUN_STACK && !image.is_empty() && rights.allows(Action::Deploy, &service.stack) {
             details #change-image .adder {
                 summary .button { "Change the image" }
@@ -156,7 +164,8 @@ fn render_image_form(service: &Service, rights: &Rights) -> Markup {
     }
 }
 
-/// Renders the progress of a rollout that is running, and the choices for its canary.
+/// Renders the progress of a rollout that is running. While its first tasks are on trial as a canary, renders
+/// the buttons to promote or undo it instead.
 pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
     let active =
         service.rollout.as_ref().filter(|rollout| rollout.state().is_some_and(RolloutState::is_active));
@@ -263,7 +272,8 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
         dl .card .facts {
             (render_facts(&settings))
             (render_facts(&further))
-            // Values are often passwords, and others may look at the screen.
+            // The environment is collapsed, because its values are often passwords, and others may look at
+            // the screen.
             @if !environment.is_empty() {
                 dt { "environment" }
                 dd {

@@ -1,4 +1,9 @@
 //! Stacks that follow a Git repository: their list, and the page with the commits of a single stack.
+//!
+//! A *source* is such a repository with its settings. It has a main stack with the same name, and can have
+//! *previews*, which are temporary stacks for other branches. A *deployment* is the attempt to apply one
+//! commit to one stack, and may have to wait for a user's approval. The *wanted* deployment is that of the
+//! commit that the stack should run.
 
 use maud::{Markup, html};
 use tonic::{Code, Status};
@@ -27,7 +32,7 @@ use crate::{
 /// Lines of `wharf describe` that the page shows in places of their own.
 const SHOWN_ELSEWHERE: [&str; 4] = ["Name", "State", "By hand", "Error"];
 
-/// Returns the source of a stack, or with an empty name all that the visitor may see.
+/// Returns the sources of a stack. If `stack` is empty, returns all sources that the visitor may see.
 pub(super) async fn list_sources(visitor: &Visitor, stack: &str) -> Result<Vec<Source>> {
     match visitor.get(GetRequest { stack: stack.to_owned(), ..list_request(Kind::Source) }).await {
         // During an upgrade, the request may reach a controller without this kind.
@@ -55,21 +60,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let stack = find_stack(&source, name).cloned().unwrap_or_default();
     let waiting = stack.wanted().filter(|wanted| wanted.state() == Some(DeploymentState::Waiting));
     let may_deploy = visitor.rights.allows(Action::Deploy, name);
+    // Only the page of the main stack lists the previews.
     let previews: Vec<_> = source
         .stacks
         .iter()
         .filter(|other| other.is_preview && !stack.is_preview)
         .map(|other| (&source, other.name.as_str()))
         .collect();
-    let details = source.details().0.into_iter().filter(|cell| !SHOWN_ELSEWHERE.contains(&cell.heading));
-    let facts: Vec<(&str, String)> = details
-        .filter_map(|cell| match cell.value {
-            wharf_proto::kinds::Value::Text(text) => Some((cell.heading, text)),
-            _ => None,
-        })
-        .collect();
+    let facts = list_settings(&source);
     let question = format!("Deploy the newest commit of {name} now? It replaces changes by hand.");
     let approvable = if may_deploy { waiting } else { None };
+    // The stack has a page only after a commit has been applied.
     let stack_exists = stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some();
     let content = html! {
         header #heading {
@@ -100,6 +101,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             div #unreadable .card .problem .warning { p .reason { (source.error) } }
         }
         @if let Some(waiting) = approvable {
+            // The browser requests `load_plan` separately, and again when another deployment waits.
             (render_loader("read-plan", name, &waiting.number.to_string()))
             div #plan data-keep { p .muted { "Reading the plan…" } }
         }
@@ -130,6 +132,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         watches: vec![list_request(Kind::Source)],
         ..View::new(&format!("Commits of {name}"), "stacks", content)
     })
+}
+
+/// Returns the text lines of `wharf describe` for a source, except for those that the page shows elsewhere.
+fn list_settings(source: &Source) -> Vec<(&'static str, String)> {
+    let details = source.details().0.into_iter().filter(|cell| !SHOWN_ELSEWHERE.contains(&cell.heading));
+    details
+        .filter_map(|cell| match cell.value {
+            wharf_proto::kinds::Value::Text(text) => Some((cell.heading, text)),
+            _ => None,
+        })
+        .collect()
 }
 
 /// Renders the plan that waits for approval. Its button names this plan, so it approves no later commit.
@@ -171,7 +184,7 @@ fn render_result(deployment: &SourceDeployment) -> Markup {
     render_state(tone, state)
 }
 
-/// Renders how far the wanted commit of one of a source's stacks has come.
+/// Renders the state of the wanted deployment of one of a source's stacks.
 pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
     if !source.error.is_empty() {
         return render_state(Tone::Bad, "unreadable");
@@ -194,7 +207,7 @@ fn render_commits(stack: &SourceStack) -> Markup {
         command: "wharf source show NAME",
     };
     // "Deploy now" polls the repository, which can start a deployment of the same commit that is superseded
-    // at once. Hide that duplicate.
+    // at once. Hide that duplicate. The list has the newest deployment first.
     let mut deployments: Vec<_> = stack.deployments.iter().collect();
     deployments.dedup_by(|older, newer| {
         older.commit == newer.commit && older.state() == Some(DeploymentState::Superseded)

@@ -1,4 +1,11 @@
-//! The list of stacks, and the page of a single stack.
+//! The list of stacks, and the page of a single stack. There are three kinds of stacks:
+//!
+//! * A declared stack was applied from a Compose file.
+//! * An undeclared stack consists of standalone containers that name it in a label, such as a project of
+//!   `docker compose`.
+//! * `RUN_STACK` collects the other containers, such as those of `docker run`.
+//!
+//! A *source* is a Git repository from which a stack is deployed.
 
 use std::collections::BTreeMap;
 
@@ -58,8 +65,8 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 
-/// Returns the routes and the nodes for the addresses of all stacks. The list is more important, so a failure
-/// leaves them out.
+/// Returns the routes and the nodes from which the addresses of all stacks follow. The list of stacks is
+/// useful without addresses, so a failure yields empty lists.
 pub(super) async fn load_addresses(visitor: &Visitor, services: &[Service]) -> (Vec<Route>, Vec<Node>) {
     let (routes, nodes) = tokio::join!(visitor.list_routes(""), load_publishers(visitor, services));
     (routes.unwrap_or_default(), nodes.unwrap_or_default())
@@ -73,14 +80,16 @@ pub(super) fn render_list(
     addresses: &Addresses,
     selection: Selection,
 ) -> Markup {
-    let mut stacks: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
+    let mut services_by_stack: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
     for service in services {
-        stacks.entry(&service.owner).or_default().push(service);
+        services_by_stack.entry(&service.owner).or_default().push(service);
     }
-    let mut stacks: Vec<_> = stacks
+    let mut stacks: Vec<_> = services_by_stack
         .into_iter()
         .map(|(name, services)| (judge_stack(name, services.iter().copied(), problems), name, services))
         .collect();
+    // `Bad` and `Warning` are less than `Busy`. `min` makes all other tones equal, so those stacks stay
+    // sorted by name.
     stacks.sort_by_key(|((tone, _), ..)| *tone.min(&Tone::Busy));
     let columns =
         &[Main("Stack"), Main("State"), Main("Address"), Extra("Services"), Main("Tasks"), Extra("Changed")];
@@ -97,14 +106,15 @@ pub(super) fn render_list(
     table.render_selected(selection, &stacks, |((tone, state), name, services)| {
         let sum =
             |read: fn(&Service) -> u32| services.iter().map(|service| u64::from(read(service))).sum::<u64>();
+        // Slots that have ended for good (`finished`, or `completed` in a job) are not expected to run.
         let desired = sum(|service| service.desired.saturating_sub(service.finished.max(service.completed)));
         let changed = services.iter().map(|service| service.updated).max().unwrap_or_default();
-        let address = html! { a href=(link("stack", "name", name)) { (name) } };
+        let stack_link = html! { a href=(link("stack", "name", name)) { (name) } };
         let tasks = format!("{}/{desired}", sum(|service| service.running));
         (
             (*name).to_owned(),
             cells![
-                address,
+                stack_link,
                 render_state(*tone, state),
                 addresses.render_all(services),
                 services.len(),
@@ -124,7 +134,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         visitor.get::<Task>(select(Kind::Task)),
         visitor.get::<Event>(select(Kind::Event)),
     )?;
-    // The containers of `docker run` are in a stack without a record.
+    // `RUN_STACK` has services but no `Stack` object, so either of them shows that the stack exists.
     if name.is_empty() || (stacks.is_empty() && services.is_empty()) {
         return Err(Status::not_found(format!("there is no stack {name}")));
     }
@@ -193,23 +203,24 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     // A stack without a Compose file consists of standalone containers, which can be stopped without a
     // deployment.
     let may_switch = if is_declared { may_deploy } else { rights.allows(Action::Restart, name) };
-    let can =
+    let is_offered =
         |switch: Switch| may_switch && services.iter().any(|service| switch.affects(service, is_declared));
     let redeploy_note = if source.is_some() { " A later commit may deploy it again." } else { "" };
-    let mut stop = format!("Stop {name}?");
+    let mut stop_question = format!("Stop {name}?");
     if is_declared {
-        stop += KEPT_DATA;
+        stop_question += KEPT_DATA;
         let global = services.iter().filter(|service| service.mode == "global");
-        stop.extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
-        stop += redeploy_note;
+        stop_question
+            .extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
+        stop_question += redeploy_note;
     }
-    let remove = format!(
+    let remove_question = format!(
         "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
          will fail.{KEPT_DATA}{redeploy_note}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
-        @if can(Switch::Start) {
+        @if is_offered(Switch::Start) {
             (buttons::render_button(
                 "start-stack",
                 &[("name", name)],
@@ -217,7 +228,9 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
                 &format!("Start {name} again?"),
             ))
         }
-        @if can(Switch::Stop) { (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop)) }
-        @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove)) }
+        @if is_offered(Switch::Stop) {
+            (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop_question))
+        }
+        @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove_question)) }
     }
 }

@@ -33,7 +33,7 @@ use crate::{
 const ROWS: Selection = Selection::First(12);
 
 pub(super) async fn load(visitor: &Visitor) -> Result<View> {
-    // Without a leader, an admin can still read what this controller knows.
+    // Without a leader, fall back to a stale read of this controller's own state, which admins may do.
     let (nodes, stale) = match visitor.get::<Node>(list_request(Kind::Node)).await {
         Err(status) if status.code() == Code::Unavailable => {
             (visitor.get(GetRequest { stale: true, ..list_request(Kind::Node) }).await?, true)
@@ -51,6 +51,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     let (routes, publishers) =
         if stale { Default::default() } else { stack::load_addresses(visitor, &services).await };
     let addresses = Addresses { routes: &routes, nodes: &publishers, tasks: &[] };
+    // A problem that another one has caused is not counted.
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
     let content = html! {
@@ -74,8 +75,8 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     Ok(View { watches, retry_hint, ..View::new(&title, "./", content) })
 }
 
-/// `roots` is the number of problems without their consequences. `incomplete` says why problems may be
-/// missing.
+/// Renders the headline. `problems` has the worst first, and `roots` is their number without those that
+/// others have caused. `incomplete` says why problems may be missing, or is empty.
 fn render_verdict(
     services: &[Service],
     nodes: &[Node],
@@ -100,18 +101,21 @@ fn render_verdict(
     html! { header #heading { div role="status" { h1 class={ "state " (tone.name()) } { (verdict) } } } }
 }
 
+/// Renders the totals of tasks, nodes, CPUs and memory. Jobs and standalone containers (`RUN_STACK`) are not
+/// counted as tasks that should run.
 fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, NodeUse>) -> Markup {
-    let lasting = || {
+    let long_running = || {
         services
             .iter()
             .filter(|service| !service.is_job() && service.stack != wharf_cluster::model::RUN_STACK)
     };
-    let running: u64 = lasting().map(|service| u64::from(service.running)).sum();
+    let running: u64 = long_running().map(|service| u64::from(service.running)).sum();
     let desired: u64 =
-        lasting().map(|service| u64::from(service.desired.saturating_sub(service.finished))).sum();
+        long_running().map(|service| u64::from(service.desired.saturating_sub(service.finished))).sum();
     let ready = || nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
     let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
-    // Without measurements, as with old agents, the reservations are all that is known.
+    // Measurements and reservations are not mixed. If any node reports its use, only such nodes are added up.
+    // Otherwise, as with old agents, the reservations are shown.
     let is_measured = usable().any(|node| used.contains_key(&node.id));
     let mut cpus = Share::default();
     let mut memory = Share::default();

@@ -46,7 +46,9 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
         homes.map(|home| &home.node_id).chain(standbys).filter(|id| !id.is_empty()).cloned().collect();
     let answers =
         stream::iter(nodes).map(|node| read_volume_sizes(visitor, node)).buffer_unordered(PARALLEL_REQUESTS);
-    let sizes: BTreeMap<String, NodeDetails> = answers.take_until(sleep(NODE_TIMEOUT)).collect().await;
+    // Nodes that have not answered by the timeout are missing here.
+    let details_by_node: BTreeMap<String, NodeDetails> =
+        answers.take_until(sleep(NODE_TIMEOUT)).collect().await;
     let columns = &[
         Main("Volume"),
         Main("Node"),
@@ -57,8 +59,9 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
     ];
     let list = render_list(&VOLUME_PAGE, columns, filter, &volumes, |volume| {
         let standby = volume.standby.as_deref().map(|standby| {
-            let age =
-                sizes.get(&standby.node_id).and_then(|node| node.standby_ages.get(&volume.name).copied());
+            let age = details_by_node
+                .get(&standby.node_id)
+                .and_then(|node| node.standby_ages.get(&volume.name).copied());
             StandbyStatus { age, ..standby.clone() }.describe()
         });
         let nodes = html! {
@@ -66,8 +69,12 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
             @if let Some(standby) = standby { small { (standby) } }
             @if !volume.moving_to.is_empty() { small { "moving to " (volume.moving_to) } }
         };
-        let size: Option<u64> =
-            volume.homes.iter().map(|home| sizes.get(&home.node_id)?.volumes.get(&volume.name)).sum();
+        // The sum is `None` unless every node of the volume has reported its size.
+        let size: Option<u64> = volume
+            .homes
+            .iter()
+            .map(|home| details_by_node.get(&home.node_id)?.volumes.get(&volume.name))
+            .sum();
         let size =
             if volume.homes.is_empty() { String::new() } else { size.map(format_size).unwrap_or_default() };
         (
@@ -123,7 +130,9 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
                     nodes.insert(reply.node.clone());
                 }
             }
-            Some(Reply::Error(error)) => failures.extend([(reply.node, error)]),
+            Some(Reply::Error(error)) => {
+                failures.insert(reply.node, error);
+            }
             _ => {}
         }
     }
@@ -161,12 +170,14 @@ fn render_image_row(name: &str, image: &NodeImage, nodes: &BTreeSet<String>) -> 
 
 /// Adds each image without a name to a row that has a name for the same digest, if there is one.
 fn merge_unnamed(images: &mut ImageRows) {
-    let unnamed: Vec<_> = images.keys().filter(|(name, _)| name.is_empty()).cloned().collect();
-    for key in unnamed {
-        let named = images.keys().find(|(name, digest)| !name.is_empty() && *digest == key.1).cloned();
-        if let Some(named) = named
-            && let Some((image, nodes)) = images.remove(&key)
-            && let Some((known, known_nodes)) = images.get_mut(&named)
+    let unnamed_keys: Vec<_> = images.keys().filter(|(name, _)| name.is_empty()).cloned().collect();
+    for unnamed_key in unnamed_keys {
+        let (_, unnamed_digest) = &unnamed_key;
+        let named_key =
+            images.keys().find(|(name, digest)| !name.is_empty() && digest == unnamed_digest).cloned();
+        if let Some(named_key) = named_key
+            && let Some((image, nodes)) = images.remove(&unnamed_key)
+            && let Some((known, known_nodes)) = images.get_mut(&named_key)
         {
             known.in_use |= image.in_use;
             known_nodes.extend(nodes);
@@ -174,8 +185,14 @@ fn merge_unnamed(images: &mut ImageRows) {
     }
 }
 
-/// Returns the name under which users know an image; empty if it only has an id. The cluster's registry
-/// stores the images of Docker's clients as `docker/HOST/NAME:TAG`, and as `docker/images:ID`.
+/// Returns the name under which users know an image, or an empty text if it only has an ID. The cluster's
+/// registry stores the images of Docker's clients below `docker/`:
+///
+/// ```text
+/// REGISTRY/docker/docker.io/library/nginx:1    nginx:1
+/// REGISTRY/docker/example.org_5000/app:1       example.org:5000/app:1
+/// REGISTRY/docker/images:ID                    (empty)
+/// ```
 fn shorten_image_name(name: &str) -> String {
     let name = strip_digest(name);
     let stored = name.split_once('/').and_then(|(_, path)| path.strip_prefix("docker/"));

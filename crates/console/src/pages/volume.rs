@@ -1,4 +1,7 @@
 //! The page of a volume, with its backups and snapshots.
+//!
+//! A *job* here is an operation on volumes that the leader runs, such as a backup or a restore. The *homes*
+//! of a volume are the nodes that store it; it has none before its first use.
 
 use maud::{Markup, html};
 use wharf_cluster::{
@@ -9,8 +12,8 @@ use wharf_cluster::{
 };
 use wharf_problems::{Subject, find_subject};
 use wharf_proto::v1::{
-    BackupPolicy, Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
-    volume_job_request::What,
+    BackupPolicy, EndedVolumeJob, Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress,
+    VolumeJobRequest, volume_job_request::What,
 };
 
 use super::{View, jobs::render_schedule};
@@ -30,7 +33,7 @@ use crate::{
 };
 
 pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
-    let (volume, events, mut problems, mut work) = tokio::try_join!(
+    let (volume, events, mut problems, mut job_list) = tokio::try_join!(
         visitor.find::<Volume>(Kind::Volume, name),
         visitor.get::<Event>(list_request(Kind::Event)),
         visitor.list_problems(""),
@@ -39,11 +42,12 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let name = &volume.name;
     let rights = &visitor.rights;
     problems.retain(|problem| find_subject(problem) == Some(Subject::Volume(name)));
-    work.jobs.retain(|job| job.volumes.contains(name));
-    work.ended_jobs.retain(|job| job.volumes.contains(name));
+    job_list.jobs.retain(|job| job.volumes.contains(name));
+    job_list.ended_jobs.retain(|job| job.volumes.contains(name));
     let policy = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
-    // Reading a repository is slow and may cost money, so the lists are only read again after a job.
-    let last_job = work.ended_jobs.last().map_or("", |job| job.id.as_str());
+    // The browser requests the lists of backups and snapshots again whenever `version` changes. Reading a
+    // repository is slow and may cost money, so `version` changes only with a new backup or an ended job.
+    let last_job = job_list.ended_jobs.last().map_or("", |job| job.id.as_str());
     let version = format!("{} {last_job}", volume.last_backup.as_ref().map_or(0, |backup| backup.at));
     let volume_events =
         events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
@@ -59,7 +63,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             @if may_change(&volume, rights) { div .actions { (render_actions(&volume)) } }
         }
         (render_problems(&problems, rights))
-        (render_jobs(&work, std::slice::from_ref(&volume), rights))
+        (render_jobs(&job_list, std::slice::from_ref(&volume), rights))
         dl #facts .card .facts {
             dt { "Node" }
             dd {
@@ -134,6 +138,8 @@ pub(super) fn may_change(volume: &Volume, rights: &Rights) -> bool {
         .is_some_and(|spec| rights.allows(Action::Deploy, find_owner(&volume.name, stack, &spec.labels)))
 }
 
+/// Renders the button that starts a backup, or that resumes the backups. They are paused after the volume's
+/// data was replaced.
 pub(super) fn render_backup_button(volume: &Volume) -> Markup {
     let name = volume.name.as_str();
     html! {
@@ -145,6 +151,8 @@ pub(super) fn render_backup_button(volume: &Volume) -> Markup {
     }
 }
 
+/// Returns the schedule of the backups. A volume keeps its backup settings when its stack no longer declares
+/// them, but then has no schedule.
 pub(super) fn find_schedule(volume: &Volume) -> Option<&Schedule> {
     if !volume.backups_declared {
         return None;
@@ -185,43 +193,45 @@ pub(super) fn render_next_backup(volume: &Volume) -> Markup {
     }
 }
 
-/// Returns the jobs with volumes that are running, and the results of the last ones.
+/// Returns the running jobs, and the results of the last ones. Jobs that only read a list are omitted.
 pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
     let request =
         VolumeJobRequest { what: Some(What::ListJobs(NoArguments {})), ..VolumeJobRequest::default() };
-    // A leader of an older version has no such list. The page's other requests show whether the cluster
-    // answers.
+    // An error is ignored, because a leader of an older version has no such list. The page's other requests
+    // show whether the cluster answers.
     let Ok(answer) = visitor.api().run_volume_job(request).await else {
         return Ok(VolumeJobProgress::default());
     };
-    let mut work = answer.into_inner().message().await?.unwrap_or_default();
-    work.jobs.retain(|job| job.kind != "list");
-    Ok(work)
+    let mut job_list = answer.into_inner().message().await?.unwrap_or_default();
+    job_list.jobs.retain(|job| job.kind != "list");
+    Ok(job_list)
+}
+
+/// Returns the ended jobs whose results are shown: those that concern one of `volumes`, unless a later or
+/// running job has the same volumes. Backups are omitted, because their results are shown with the volume.
+fn select_ended_jobs<'a>(job_list: &'a VolumeJobProgress, volumes: &[Volume]) -> Vec<&'a EndedVolumeJob> {
+    let mut selected = Vec::new();
+    // `ended_jobs` has the oldest first.
+    for (index, job) in job_list.ended_jobs.iter().enumerate().filter(|(_, job)| job.kind != "backup") {
+        let is_superseded = job_list.ended_jobs[index + 1..].iter().any(|later| later.volumes == job.volumes)
+            || job_list.jobs.iter().any(|running| running.volumes == job.volumes);
+        if !is_superseded && volumes.iter().any(|volume| job.volumes.contains(&volume.name)) {
+            selected.push(job);
+        }
+    }
+    selected
 }
 
 /// Renders the running jobs, and for each of `volumes` the result of the last job that a user has started.
-pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: &Rights) -> Markup {
-    // An ended job is shown if no later or running job has the same volumes, and one of them is on this page.
-    let is_last = |index: usize, names: &[String]| {
-        let later = work.ended_jobs[index + 1..].iter().map(|job| &job.volumes);
-        !later.chain(work.jobs.iter().map(|job| &job.volumes)).any(|others| others == names)
-            && volumes.iter().any(|volume| names.contains(&volume.name))
-    };
-    // The results of backups are shown with the volume instead.
-    let ended: Vec<_> = work
-        .ended_jobs
-        .iter()
-        .enumerate()
-        .filter(|(index, job)| job.kind != "backup" && is_last(*index, &job.volumes))
-        .map(|(_, job)| job)
-        .collect();
+pub(super) fn render_jobs(job_list: &VolumeJobProgress, volumes: &[Volume], rights: &Rights) -> Markup {
+    let ended = select_ended_jobs(job_list, volumes);
     let may_cancel = |names: &[String]| {
         volumes.iter().any(|volume| names.contains(&volume.name) && may_change(volume, rights))
     };
     html! {
-        @if !work.jobs.is_empty() || !ended.is_empty() {
+        @if !job_list.jobs.is_empty() || !ended.is_empty() {
             section #work aria-label="Work on volumes" {
-                @for job in &work.jobs {
+                @for job in &job_list.jobs {
                     @let names = job.volumes.join(", ");
                     div .card .rollout data-key=(job.id) {
                         div .spread {
@@ -248,9 +258,8 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                     }
                 }
                 @for job in ended {
-                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") }
-                    else { (Tone::Bad, "failed") }
-                    ;
+                    @let (tone, result) =
+                        if job.failure.is_empty() { (Tone::Good, "complete") } else { (Tone::Bad, "failed") };
                     p .card .rollout data-key={ "ended " (job.id) } {
                         "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result))
                         " " (render_age(job.ended))
@@ -288,17 +297,18 @@ pub(crate) fn render_copies(
     };
     let name = volume.name.as_str();
     let may_change = may_change(volume, rights);
-    let restart = match volume.used_by.as_slice() {
+    let restart_note = match volume.used_by.as_slice() {
         [] => String::new(),
         services => format!(", and restart {}", services.join(", ")),
     };
-    let inner = match &volume.inner_volumes[..] {
+    // The directory of this volume can contain other volumes, which a restore does not change.
+    let inner_note = match &volume.inner_volumes[..] {
         [] => String::new(),
         names => format!(" These volumes within it keep their data: {}.", names.join(", ")),
     };
     let render_restore = |kind: &str, id: &str| {
         let question = format!(
-            "Replace the data of {name} by {kind} {id}{restart}? The present data becomes a snapshot.{inner}"
+            "Replace the data of {name} by {kind} {id}{restart_note}? The present data becomes a snapshot.{inner_note}"
         );
         let fields: [(&str, &str); 3] = [("name", name), ("job", &format!("restore-{kind}")), ("id", id)];
         buttons::render_button("volume-job", &fields, "Restore", &question)

@@ -47,8 +47,8 @@ impl Stat {
     }
 }
 
-/// Input of a node. After an error of the node, the data is ignored, because the node reports the reason
-/// itself.
+/// Writer of the input that a node gets for a build. If the node has closed the stream, further data is
+/// dropped without an error, because the node reports the reason itself.
 pub(super) struct NodeInput<'a> {
     sender: &'a FrameSender,
     /// Data that does not fill a frame yet.
@@ -87,7 +87,9 @@ impl<'a> NodeInput<'a> {
     }
 
     async fn send(&mut self, frame: Frame) {
-        self.is_open = self.is_open && self.sender.send(frame.into()).await.is_ok();
+        if self.is_open {
+            self.is_open = self.sender.send(frame.into()).await.is_ok();
+        }
     }
 }
 
@@ -109,12 +111,16 @@ impl TarHeaders {
         header.set_uid(0);
         header.set_gid(0);
         header.set_size(file.content_size());
-        let link_type = if file.is_symlink() { EntryType::Symlink } else { EntryType::Link };
+        // The builder gets no content, so it writes only the header, which is taken out of its buffer below.
         if file.mode & DIRECTORY != 0 {
             header.set_entry_type(EntryType::Directory);
             self.0.append_data(&mut header, &file.path, io::empty())?;
-        } else if file.is_symlink() || (file.is_regular() && !file.link.is_empty()) {
-            header.set_entry_type(link_type);
+        } else if file.is_symlink() {
+            header.set_entry_type(EntryType::Symlink);
+            self.0.append_link(&mut header, &file.path, &file.link)?;
+        } else if file.is_regular() && !file.link.is_empty() {
+            // A hard link to an earlier file.
+            header.set_entry_type(EntryType::Link);
             self.0.append_link(&mut header, &file.path, &file.link)?;
         } else if file.is_regular() {
             header.set_entry_type(EntryType::Regular);
@@ -139,6 +145,7 @@ pub(super) fn padding(size: u64) -> Bytes {
     Bytes::from_static(&ZEROS).slice(..(BLOCK_SIZE - used) % BLOCK_SIZE)
 }
 
+/// Converts Go's `os.FileMode` to the permission bits of Unix.
 fn unix_permissions(mode: u32) -> u32 {
     let special = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
     let special = special.iter().filter(|(bit, _)| mode & bit != 0).map(|(_, permission)| permission);
