@@ -1,4 +1,5 @@
-//! Runs one build of a BuildKit client (`docker build`) on a node. The engine mediates between the two:
+//! Runs one build of a BuildKit client (`docker build`) on a node. The engine (Wharf's server for Docker's
+//! API) mediates between the two:
 //!
 //! 1. It waits for the images of other builds that this build uses as contexts.
 //! 2. It reads the Dockerfile and `.dockerignore` from the client, and starts the build on the node.
@@ -46,7 +47,8 @@ const MAX_TEXT_BYTES: u64 = 1 << 20;
 /// Build of a client.
 pub(super) struct Build {
     pub(super) definition: Definition,
-    /// Builds whose images are build contexts, by the name of the input.
+    /// Other builds whose images this build uses as contexts, by input name. An input name is the client's
+    /// key for such a build, and `definition.inputs` maps each context to one.
     pub(super) inputs: BTreeMap<String, Arc<Job>>,
     pub(super) output: Output,
     pub(super) cache: CacheExport,
@@ -64,15 +66,15 @@ pub(super) async fn run(
 ) -> Result<Attributes, ApiError> {
     let client = &engine.buildkit.sessions.client(session).await?;
     let Build { definition, inputs, output, cache, upload } = build;
-    let Definition { mut image, source, contexts, inputs: input_names } = definition;
+    let Definition { image: mut request, source, contexts, inputs: input_names } = definition;
     for (context, input) in input_names {
         let job = inputs.get(&input).ok_or_else(|| {
             ApiError::invalid(format!("build context {context}: the client has not sent the input {input}"))
         })?;
-        let found = job.wait_for_image().await.map_err(|error| {
+        let image_id = job.wait_for_image().await.map_err(|error| {
             ApiError::new(error.status, format!("build context {context}: {}", error.message))
         })?;
-        image.image_contexts.insert(context, found);
+        request.image_contexts.insert(context, image_id);
     }
     let mut files = ClientFiles { engine, client, progress, excluded: Vec::new() };
     // If the context is an archive, the node reads the Dockerfile and `.dockerignore` from it.
@@ -80,21 +82,23 @@ pub(super) async fn run(
     if let BuildSource::Directories { context, dockerfile } = &source
         && !has_upload
     {
-        image.dockerfile_text = Some(files.load_dockerfile(context, dockerfile, &image.dockerfile).await?);
+        request.dockerfile_text =
+            Some(files.load_dockerfile(context, dockerfile, &request.dockerfile).await?);
     }
-    image.names = output.names().to_vec();
-    image.output = output.on_node().into();
-    image.cache_to = cache.image;
-    image.cache_min = cache.is_minimal;
+    request.names = output.names().to_vec();
+    request.output = output.on_node().into();
+    request.cache_to = cache.image;
+    request.cache_min = cache.is_minimal;
     // The node asks for credentials, secrets and SSH agents when it needs them.
-    image.interactive = true;
-    let (sender, mut frames) = images::start_action(engine, What::Build(image)).await?.split();
+    request.interactive = true;
+    let (sender, mut frames) = images::start_action(engine, What::Build(request)).await?.split();
     match upload {
         Some(body) => send_body(body, &sender).await?,
         None => files.send_contexts(&source, &contexts, &sender).await?,
     }
     let mut steps = NodeSteps::new(progress);
     let built = answer_node(client, &output, &sender, &mut frames, &mut steps).await;
+    // Steps that are still running end with the build's error, or successfully if the text is empty.
     steps.end(built.as_ref().err().map_or("", |error| error.message.as_str()));
     let Some(image) = built? else { return Ok(Attributes::new()) };
     // An image that is not pushed has no digest in a registry. Clients get its id instead.
@@ -124,7 +128,8 @@ fn describe(id: &str, digest: String, names: &[String]) -> Attributes {
     result
 }
 
-/// Answers the questions of the node until the build ends. Returns the image, if the node keeps or sends one.
+/// Handles the messages of the node until the build ends: progress, requests for credentials, traffic for SSH
+/// agents, and the result for the client. Returns the image, if the node keeps or sends one.
 async fn answer_node(
     client: &ClientSession,
     output: &Output,
@@ -151,6 +156,7 @@ async fn answer_node(
             },
             Frame::Output(part) => {
                 let as_directory = *output == Output::Directory;
+                // The transfer to the client starts with the first part of the result.
                 export.get_or_insert_with(|| Export::start(client, as_directory)).write(part).await;
             }
             Frame::Ended(_) => break,
@@ -180,7 +186,7 @@ struct ClientFiles<'a> {
 }
 
 impl ClientFiles<'_> {
-    /// Returns the client that offers a directory.
+    /// Returns the session that offers a directory. This can be another session than that of the build.
     async fn client_of(&self, directory: &Directory) -> Result<ClientSession, ApiError> {
         match &directory.session {
             Some(session) => self.engine.buildkit.sessions.client(session).await,
@@ -188,8 +194,8 @@ impl ClientFiles<'_> {
         }
     }
 
-    /// Returns the text of the Dockerfile `name`, and remembers the patterns of the `.dockerignore` file that
-    /// applies.
+    /// Returns the text of the Dockerfile `name` in `directory`. Also sets `self.excluded` to the patterns of
+    /// the `.dockerignore` file that applies to `context`.
     async fn load_dockerfile(
         &mut self,
         context: &Directory,
@@ -200,7 +206,7 @@ impl ClientFiles<'_> {
         // context.
         let ignore_name = format!("{name}{IGNORE_FILE}");
         let mut names = vec![name.to_owned()];
-        // BuildKit accepts this name, too.
+        // As in BuildKit, the default name may also be in lower case.
         if name == "Dockerfile" {
             names.push("dockerfile".to_owned());
         }

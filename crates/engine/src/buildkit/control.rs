@@ -49,8 +49,8 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Service for one connection.
 pub(super) struct ControlService(pub(super) Arc<Engine>);
 
-/// Converts an error to the form in which clients of BuildKit print it. They would print any other code
-/// before the message.
+/// Converts an error to a gRPC status. The code is always `Unknown`, because clients of BuildKit print any
+/// other code before the message.
 pub(super) fn to_status(error: ApiError) -> Status {
     Status::unknown(error.message)
 }
@@ -71,6 +71,7 @@ pub(super) fn check_frontend(frontend: &str, has_definition: bool) -> Result<(),
 }
 
 impl ControlService {
+    /// Registers the build as a `Job`, by which the client's other calls find it, and runs it.
     async fn build(&self, request: SolveRequest) -> Result<Attributes, ApiError> {
         let job = ActiveJob::start(&self.0, &request.id)?;
         let result = self.run(&job, request).await;
@@ -80,6 +81,8 @@ impl ControlService {
         result
     }
 
+    /// Determines the options of a build, and runs it on a node. The node builds twice if other builds need a
+    /// stored image and the client has asked for another kind of output.
     async fn run(&self, job: &Job, request: SolveRequest) -> Result<Attributes, ApiError> {
         let has_definition = request.definition.is_some_and(|definition| !definition.operations.is_empty());
         let call = if request.frontend.is_empty() && !has_definition {
@@ -91,6 +94,7 @@ impl ControlService {
             check_frontend(&request.frontend, has_definition)?;
             FrontendCall { attributes: request.frontend_attributes, ..FrontendCall::default() }
         };
+        // An exporter is BuildKit's name for an output (`--output`).
         let mut exporters = request.exporters;
         // Old clients name a single exporter, in fields of its own.
         if exporters.is_empty() && !request.exporter.is_empty() {
@@ -103,7 +107,7 @@ impl ControlService {
         let cache = CacheExport::parse(&request.cache.unwrap_or_default().exports)?;
         let mut definition = options::parse(&call.attributes)?;
         definition.image.allow_host_network = request.entitlements.iter().any(|name| name == HOST_NETWORK);
-        let run = |output, cache| {
+        let run_on_node = |output, cache| {
             let definition = definition.clone();
             let inputs = call.inputs.clone();
             let build = Build { definition, inputs, output, cache, upload: None };
@@ -112,15 +116,17 @@ impl ControlService {
         if job.is_context() && !matches!(output, Output::Image { .. }) {
             // Other builds use the result as a build context. For them, the image is stored, although the
             // client has not requested it.
-            let stored = run(Output::Image { names: Vec::new(), push: false }, CacheExport::default()).await;
+            let stored =
+                run_on_node(Output::Image { names: Vec::new(), push: false }, CacheExport::default()).await;
             job.set_image(image_id(&stored));
             stored?;
-            // The client has requested nothing else.
+            // The first run has filled the node's cache. If the client wants nothing else, no second run is
+            // needed.
             if output == Output::Cache && cache == CacheExport::default() {
                 return Ok(Attributes::new());
             }
         }
-        run(output, cache).await
+        run_on_node(output, cache).await
     }
 }
 
@@ -184,8 +190,9 @@ impl Control for ControlService {
             return Err(Status::invalid_argument("the id of the session is missing"));
         }
         let mut incoming = request.into_inner();
-        // Other clients open a connection for the session (`/session`). Here, its data is in the messages of
-        // this call.
+        // A session is an HTTP/2 connection on which the client serves files and secrets. Some clients open
+        // it at `/session`. Here it is tunnelled through the messages of this call, so connect them to an
+        // in-memory pipe.
         let (call_end, session_end) = tokio::io::duplex(SESSION_BUFFER);
         let (outgoing, mut writer) = tokio::io::split(call_end);
         tokio::spawn(async move {

@@ -80,20 +80,23 @@ async fn send_archive(client: ClientSession, parts: mpsc::Receiver<Bytes>) -> Re
     Ok(())
 }
 
+/// Unpacks the archive to the client. A blocking thread runs the protocol (`write_files`), because the tar
+/// reader is synchronous. `exchange_packets` connects that thread to the gRPC call.
 async fn send_directory(client: ClientSession, parts: mpsc::Receiver<Bytes>) -> Result<(), ApiError> {
     let (packets, outgoing) = mpsc::channel(MAX_WAITING);
     let (requests, incoming) = mpsc::channel(MAX_WAITING);
     let archive = ArchiveReader { parts, rest: Bytes::new() };
     let writing = tokio::task::spawn_blocking(move || write_files(archive, &packets, incoming));
-    let (received, written) = tokio::join!(exchange_packets(client, outgoing, requests), writing);
+    let (exchanged, written) = tokio::join!(exchange_packets(client, outgoing, requests), writing);
     let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
     match written {
-        // The client has ended the transfer, and its status has the reason.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-            received.and(Err(ApiError::invalid(error.to_string())))
+            // The client has ended the transfer. If its status is an error, that error has the reason.
+            exchanged?;
+            Err(ApiError::invalid(error.to_string()))
         }
         Err(error) => Err(ApiError::internal(error.to_string())),
-        Ok(()) => received,
+        Ok(()) => exchanged,
     }
 }
 
@@ -138,8 +141,8 @@ impl Read for ArchiveReader {
     }
 }
 
-/// Sends the files of an archive. Each file waits until the client requests its content, so nothing is stored
-/// here.
+/// Sends the files of an archive. After listing a file, it waits until the client requests its content, so no
+/// content has to be buffered.
 fn write_files(
     archive: impl Read,
     packets: &mpsc::Sender<Packet>,
@@ -151,6 +154,7 @@ fn write_files(
     for entry in Archive::new(archive).entries()? {
         let mut entry = entry?;
         let Some(file) = describe(&entry)? else { continue };
+        // A hard link is a regular file with a `link`, and has no content of its own.
         let has_content = file.is_regular() && file.link.is_empty();
         let id = next_id;
         next_id += 1;
@@ -194,7 +198,7 @@ fn disconnected() -> io::Error {
 /// only root can create.
 fn describe(entry: &Entry<'_, impl Read>) -> io::Result<Option<Stat>> {
     let header = entry.header();
-    // The types of `st_mode`, which `go_mode` converts.
+    // `S_IFDIR`, `S_IFLNK` and `S_IFREG` of `st_mode`. `go_mode` converts them to Go's `os.FileMode`.
     let kind = match header.entry_type() {
         EntryType::Directory => 0o040_000,
         EntryType::Symlink => 0o120_000,
@@ -218,6 +222,8 @@ fn describe(entry: &Entry<'_, impl Read>) -> io::Result<Option<Stat>> {
         gid: u32::try_from(header.gid()?).unwrap_or(0),
         size: i64::try_from(entry.size()).unwrap_or(i64::MAX),
         modified: i64::try_from(header.mtime()?).unwrap_or(0).saturating_mul(1_000_000_000),
+        // The target of a hard link is a path in the archive, so it is cleaned like `path`. That of a
+        // symbolic link is kept as it is.
         link: if is_hard_link { clean(&link) } else { String::from_utf8_lossy(&link).into_owned() },
     }))
 }

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::error::ApiError;
 
-/// Largest number of files, as for all build contexts.
+/// Largest number of files in a directory. It is the same limit as for other build contexts.
 const MAX_FILES: usize = 1_000_000;
 /// Largest number of contents that are requested ahead, so that small files need no round trip each. Clients
 /// block if they get more than 128 requests while they are sending.
@@ -55,8 +55,11 @@ pub(super) struct Selection<'a> {
 
 /// Transfer of a directory.
 pub(super) struct Transfer {
+    /// Packets to the client.
     requests: mpsc::Sender<Packet>,
+    /// Packets from the client.
     packets: Streaming<Packet>,
+    /// All files in the client's order. A "position" is an index in this list.
     files: Vec<Stat>,
     /// Position of the first file whose content was not requested yet.
     next_request: usize,
@@ -153,7 +156,7 @@ impl Transfer {
         let found: Vec<Option<usize>> =
             lists.iter().map(|names| names.iter().find_map(|name| self.find(name))).collect();
         let mut texts = BTreeMap::new();
-        // Contents can only be requested in the order of the list.
+        // `next_part` must be called in the order of the client's list of files, not in the order of `lists`.
         for position in 0..self.files.len() {
             let Some(file) = self.files.get(position) else { break };
             if !found.contains(&Some(position)) {
@@ -219,16 +222,18 @@ impl Transfer {
         }
     }
 
-    /// Requests the content of the file at `position`, and contents of later files within the limits.
+    /// Requests the content of the file at `position`, whatever its size. Also requests later files, as long
+    /// as `MAX_REQUESTS` and `MAX_REQUESTED_BYTES` allow.
     async fn request_contents(&mut self, position: usize) -> Result<(), ApiError> {
         while let Some(file) = self.files.get(self.next_request) {
             let size = file.content_size();
-            let has_room = self.contents.len() < MAX_REQUESTS
+            let is_within_limits = self.contents.len() < MAX_REQUESTS
                 && self.requested_bytes.saturating_add(size) <= MAX_REQUESTED_BYTES;
-            if self.next_request > position && !has_room {
+            if self.next_request > position && !is_within_limits {
                 break;
             }
-            // The caller has skipped the files before `position`.
+            // Files before `position` are not requested, because the caller has skipped them. Empty files
+            // need no request.
             if self.next_request >= position && size > 0 {
                 let id = u32::try_from(self.next_request).map_err(|_| unexpected_packet())?;
                 let request = Packet { kind: Kind::Request.into(), id, ..Packet::default() };
@@ -241,6 +246,7 @@ impl Transfer {
         Ok(())
     }
 
+    /// Receives one packet, and adds it to the buffer of its file, which can be any requested file.
     async fn receive_part(&mut self) -> Result<(), ApiError> {
         let packet = next_packet(&mut self.packets).await?;
         let position = usize::try_from(packet.id).map_err(|_| unexpected_packet())?;

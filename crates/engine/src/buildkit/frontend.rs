@@ -1,5 +1,9 @@
-//! Service for calls of the frontend, the part of BuildKit that reads Dockerfiles. `buildx` starts a build
-//! without a frontend, calls the frontend with this service, and then selects the result for the build.
+//! Service for calls of the frontend, the part of BuildKit that reads Dockerfiles. `buildx` uses it in three
+//! steps:
+//!
+//! 1. It starts a build without a frontend (`control.rs`), which registers a `Job` and waits.
+//! 2. It calls `solve` here with the build's options. Wharf only stores this call, and returns a result ID.
+//! 3. It selects a result with `return`. The waiting build then executes the stored call.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +26,7 @@ const BUILD_KEY: &str = "buildkit-controlapi-buildid";
 /// Calls and formats that this service supports.
 const FRONTEND_CAPABILITIES: [&str; 6] =
     ["solve.base", "return", "returnmap", "proto.refarray", "reference.output", "gateway.evaluate"];
-/// Properties of builds. Clients assume further ones if the list is empty.
+/// Capabilities of builds. The list must not be empty, because clients would then assume further ones.
 const BUILD_CAPABILITIES: [&str; 2] = ["source.image", "source.local"];
 
 /// Service for one connection.
@@ -68,7 +72,7 @@ fn capabilities(ids: &[&str]) -> Vec<Capability> {
     ids.iter().map(|id| Capability { id: (*id).to_owned(), enabled: true }).collect()
 }
 
-/// Checks a call of the frontend. Errors are reported to the caller, and not only at the end of the build.
+/// Checks a call of the frontend. The call is executed only later, but its caller should get the errors now.
 fn check_call(request: &SolveRequest) -> Result<(), ApiError> {
     let has_definition =
         request.definition.as_ref().is_some_and(|definition| !definition.operations.is_empty());
@@ -125,12 +129,12 @@ impl LlbBridge for FrontendService {
     async fn r#return(&self, request: Request<ReturnRequest>) -> Result<Response<ReturnResponse>, Status> {
         let job = self.job(&request).await?;
         let ReturnRequest { result, failure } = request.into_inner();
-        match failure {
-            Some(failure) => job.fail(ApiError::invalid(failure.message)),
-            None => selected_id(result).and_then(|id| job.select(&id)).map_err(|error| {
-                job.fail(error.clone());
-                to_status(error)
-            })?,
+        // The build waits for a selection, so each failure has to end it too.
+        if let Some(failure) = failure {
+            job.fail(ApiError::invalid(failure.message));
+        } else if let Err(error) = selected_id(result).and_then(|id| job.select(&id)) {
+            job.fail(error.clone());
+            return Err(to_status(error));
         }
         Ok(Response::new(ReturnResponse {}))
     }

@@ -1,4 +1,5 @@
-//! Credentials, secrets and SSH agents of the client, as far as a build needs them.
+//! Fetches the registry credentials and secrets that a build needs from the BuildKit client, and checks which
+//! SSH agents the client offers.
 
 use tonic::{Code, Status};
 use wharf_cluster::model::DOCKER_HUB;
@@ -33,7 +34,8 @@ pub(super) async fn collect(client: &ClientSession, needs: BuildNeeds) -> Result
     }
     for id in needs.agents {
         let mut agents = SshClient::with_origin(client.clone(), origin());
-        // The client reports an unknown agent in the same way as a failure.
+        // The client reports an unknown SSH agent in the same way as a failure, so every error means
+        // "missing".
         if agents.check_agent(CheckAgentRequest { id: id.clone() }).await.is_ok() {
             answers.agents.push(id);
         }
@@ -50,7 +52,8 @@ pub(super) async fn request_login(
     let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
     let found = service.credentials(CredentialsRequest { host: host.to_owned() }).await;
     let found = accept_missing(&format!("credentials for {registry}"), found)?;
-    // Clients send an identity token without a user name.
+    // An empty secret means that there is no login. A secret without a user name is an identity token, which
+    // nodes recognize by the user name `TOKEN_USER`.
     Ok(found.filter(|found| !found.secret.is_empty()).map(|found| RegistryLogin {
         registry: registry.to_owned(),
         user: if found.username.is_empty() { TOKEN_USER.to_owned() } else { found.username },

@@ -3,12 +3,14 @@
 
 /// Returns the patterns of a `.dockerignore` file.
 pub(super) fn parse(text: &str) -> Vec<String> {
+    // Skip a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(str::trim).filter(|line| !line.is_empty()).map(clean).collect()
 }
 
-/// Returns a pattern with a simplified path, relative to the context.
+/// Returns a pattern with a simplified path, relative to the context: `/a/./b/../c/` becomes `a/c`. A leading
+/// `!` is kept.
 fn clean(line: &str) -> String {
     let (sign, path) = match line.strip_prefix('!') {
         Some(path) => ("!", path.trim()),
@@ -18,8 +20,11 @@ fn clean(line: &str) -> String {
     for part in path.split('/') {
         match part {
             "" | "." => {}
-            ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
-            // The context has no parent directory.
+            ".." if parts.last().is_some_and(|last| *last != "..") => {
+                parts.pop();
+            }
+            // An absolute pattern starts at the root of the context, which has no parent. A relative pattern
+            // keeps its leading `..`.
             ".." if path.starts_with('/') => {}
             part => parts.push(part),
         }

@@ -44,11 +44,12 @@ pub(super) struct Job {
     pub(super) cancelled: CancellationToken,
     /// Calls of the frontend by the id in their response.
     calls: Mutex<BTreeMap<String, FrontendCall>>,
-    /// Call whose result the client has selected for the build.
+    /// Call whose result the client has selected for the build. `None` until the client has decided.
     selected: watch::Sender<Option<CallSelection>>,
     /// Set if other builds use the image as a build context.
     is_context: AtomicBool,
-    /// Id of the image for builds that use it as a build context, or the reason why there is none.
+    /// Id of the image for builds that use it as a build context, or the reason why there is none. `None`
+    /// until that is known.
     image: watch::Sender<Option<Result<String, ApiError>>>,
 }
 
@@ -65,7 +66,8 @@ pub(super) struct FrontendCall {
 type CallSelection = Result<Option<FrontendCall>, ApiError>;
 
 impl Job {
-    /// Stores a call of the frontend, and returns its id.
+    /// Stores a call of the frontend, and returns its id. Marks the builds that the call uses as build
+    /// contexts.
     pub(super) fn add_call(&self, call: FrontendCall) -> String {
         for input in call.inputs.values() {
             input.is_context.store(true, Ordering::Release);
@@ -97,8 +99,9 @@ impl Job {
         selected.unwrap_or_else(|| Err(ApiError::internal("the build was dropped")))
     }
 
-    /// Returns whether other builds use the image as a build context. Clients select the result only after
-    /// these builds have called the frontend.
+    /// Returns whether other builds use the image as a build context. The answer is final after
+    /// `wait_for_selection`, because clients select the result only after these other builds have called the
+    /// frontend.
     pub(super) fn is_context(&self) -> bool {
         self.is_context.load(Ordering::Acquire)
     }

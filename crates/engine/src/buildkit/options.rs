@@ -11,8 +11,9 @@ use crate::{error::ApiError, json};
 /// Attributes of a frontend, or of an exporter.
 pub(super) type Attributes = BTreeMap<String, String>;
 
-/// Address that the API reports as the node's address, because clients require an address for `--add-host
-/// NAME:host-gateway`. It is reserved for documentation, so no other host has it.
+/// Stand-in for the node's address. For `--add-host NAME:host-gateway`, clients ask the API for an address
+/// and send it back, and `parse_host` then turns it into the word again. The address is reserved for
+/// documentation, so no real host has it.
 pub(super) const HOST_GATEWAY: &str = "192.0.2.1";
 /// Word that the builder replaces by the address of the node.
 const HOST_GATEWAY_NAME: &str = "host-gateway";
@@ -30,8 +31,8 @@ pub(super) struct Definition {
     pub(super) source: BuildSource,
     /// Directories for the additional build contexts in `image.contexts`, in the same order.
     pub(super) contexts: Vec<Directory>,
-    /// Additional build contexts that are results of other builds: names of the inputs, by the name of the
-    /// context.
+    /// Additional build contexts that are results of other builds. Maps the name of each context to an input
+    /// name, the key under which the client sends that build along with the call.
     pub(super) inputs: BTreeMap<String, String>,
 }
 
@@ -101,6 +102,7 @@ pub(super) fn parse(attributes: &Attributes) -> Result<Definition, ApiError> {
             .transpose()?,
         ..BuildImage::default()
     };
+    // Each additional build context is an attribute `context:NAME`.
     for (name, context) in with_prefix(attributes, "context:") {
         if let Some(reference) = context.strip_prefix("docker-image://") {
             image.image_contexts.insert(name, reference.to_owned());
@@ -193,8 +195,8 @@ pub(super) struct Entry {
     pub(super) attrs: Attributes,
 }
 
-/// Returns the images with caches. Other kinds of caches are ignored, because a cache only makes a build
-/// faster.
+/// Returns the images from which caches are imported. `images` is a comma-separated list, and `entries` is a
+/// JSON list of `Entry`. Other kinds of caches are ignored, because a cache only makes a build faster.
 fn parse_caches(images: Option<&str>, entries: Option<&str>) -> Result<Vec<String>, ApiError> {
     let mut caches: Vec<String> = split_list(images).map(str::to_owned).collect();
     let entries: Vec<Entry> = json::parse(entries.unwrap_or("[]").as_bytes())?;

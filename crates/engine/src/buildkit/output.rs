@@ -67,7 +67,8 @@ impl Output {
         }
     }
 
-    /// Returns the use of the image on the node.
+    /// Returns what the node does with the result. It sends a directory as an archive too, which `export.rs`
+    /// unpacks.
     pub(super) fn on_node(&self) -> BuildOutput {
         match self {
             Output::Image { .. } => BuildOutput::Store,
@@ -93,7 +94,8 @@ impl CacheExport {
     /// # Errors
     /// If there are several, or the type is not supported.
     pub(super) fn parse(exports: &[CacheOption]) -> Result<Self, ApiError> {
-        // Nodes keep the cache of each build, so a copy of it in the image has no use.
+        // The type `inline` embeds the cache in the image. It is ignored, because nodes keep the cache of
+        // each build.
         let exports: Vec<&CacheOption> = exports.iter().filter(|export| export.r#type != "inline").collect();
         let export = match exports.as_slice() {
             [] => return Ok(CacheExport::default()),

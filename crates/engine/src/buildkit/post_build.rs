@@ -45,8 +45,8 @@ const UPLOAD_PREFIX: &str = "upload-request:";
 /// Archives that wait for their build, by its id.
 pub(super) type Uploads = Rendezvous<Upload>;
 
-/// Body with an archive, until the build takes it. The build keeps the sender while it reads the body: the
-/// upload gets its response when the sender is dropped.
+/// Body with an archive, until the build takes it. The sender never sends: the build holds it while it needs
+/// the body, and `receive_upload` responds when it is dropped.
 type Upload = Arc<Mutex<Option<(Body, oneshot::Sender<()>)>>>;
 
 /// Builds an image, and responds with its progress.
@@ -86,23 +86,24 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
     let is_quiet = call.flag("q");
     let job = ActiveJob::start(engine, &id)?;
     let progress = job.progress.messages().map(|message| encode_progress(&message));
-    let (mut result, final_messages) = oneshot::channel();
+    // The response streams the progress, and then the final messages that the background task sends here.
+    let (mut final_sender, final_receiver) = oneshot::channel();
     let engine = engine.clone();
     tokio::spawn(async move {
         let built = tokio::select! {
             built = build::run(&engine, &session, build, &job.progress) => built,
             () = job.cancelled.cancelled() => Err(ApiError::invalid(CANCELLED)),
             // The client has disconnected.
-            () = result.closed() => return,
+            () = final_sender.closed() => return,
         };
-        // Ends the stream of progress, so that the last messages can follow it, and the request with the
-        // archive.
+        // Dropping `job` ends the stream of progress, so that the final messages can follow it. Dropping
+        // `upload_in_use` lets the request with the archive get its response.
         drop((job, upload_in_use));
         // Fails only if the client has disconnected.
-        let _ = result.send(last_messages(built, is_quiet));
+        let _ = final_sender.send(last_messages(built, is_quiet));
     });
     let final_messages =
-        stream::once(async move { final_messages.await.unwrap_or_default() }).flat_map(stream::iter);
+        stream::once(async move { final_receiver.await.unwrap_or_default() }).flat_map(stream::iter);
     Ok(reply::json_stream(progress.chain(final_messages)))
 }
 
@@ -167,7 +168,7 @@ fn encode_progress(progress: &StatusResponse) -> Value {
 fn last_messages(built: Result<Attributes, ApiError>, is_quiet: bool) -> Vec<Value> {
     let result = match built {
         Ok(result) => result,
-        // Without a code, `docker` exits with 1, as after all builds with BuildKit.
+        // The error has no `code`, so `docker` exits with 1, as after every failed build with BuildKit.
         Err(error) => {
             return vec![json!({ "errorDetail": { "message": error.message }, "error": error.message })];
         }

@@ -58,7 +58,8 @@ impl Progress {
         self.0.send_modify(|messages| messages.has_ended = true);
     }
 
-    /// Returns all messages until the end of the build.
+    /// Returns a stream of all messages from the start of the build. It waits for new ones, and ends with the
+    /// build.
     pub(super) fn messages(&self) -> impl Stream<Item = StatusResponse> + Send + use<> {
         stream::unfold((self.0.subscribe(), 0), |(mut receiver, position)| async move {
             let next = {
@@ -132,6 +133,7 @@ impl Drop for Step<'_> {
 /// Steps that a node runs.
 pub(super) struct NodeSteps<'a> {
     progress: &'a Progress,
+    /// Steps that have not ended, by the number that the node has given them.
     running: BTreeMap<u32, Step<'a>>,
 }
 
@@ -140,11 +142,12 @@ impl<'a> NodeSteps<'a> {
         NodeSteps { progress, running: BTreeMap::new() }
     }
 
-    /// Handles a message of the node.
+    /// Handles a message of the node. One message can start a step (if it has a text), add output to it, and
+    /// end it.
     pub(super) fn update(&mut self, message: BuildProgress) {
         let BuildProgress { step: number, text, output, cached, ended, error, .. } = message;
         if number == 0 {
-            // A note on the whole build.
+            // Number 0 is a note on the whole build. It is shown as a step that ends at once.
             self.progress.start(&text).end("");
             return;
         }

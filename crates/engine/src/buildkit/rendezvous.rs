@@ -30,7 +30,9 @@ impl<T: Clone> Rendezvous<T> {
     }
 
     pub(super) fn remove(&self, id: &str) {
-        self.0.send_modify(|values| drop(values.remove(id)));
+        self.0.send_modify(|values| {
+            values.remove(id);
+        });
     }
 
     /// Returns the value with this id, or `None` if nobody registers one within `MAX_WAIT`.

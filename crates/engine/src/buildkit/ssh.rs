@@ -30,7 +30,7 @@ pub(super) struct SshAgents {
     node: FrameSender,
     /// Senders for the data from commands, by the number of the connection.
     open: BTreeMap<u32, mpsc::Sender<BytesMessage>>,
-    /// One task for each connection.
+    /// One tokio task for each connection.
     forwarding: JoinSet<()>,
 }
 
@@ -44,27 +44,36 @@ impl SshAgents {
         let AgentData { connection, agent, data, closed } = message;
         // Only the first message of a connection names the SSH agent.
         if !agent.is_empty() {
-            // Remove the tasks that have ended.
-            while self.forwarding.try_join_next().is_some() {}
-            let (sender, requests) = mpsc::channel(MAX_WAITING);
-            self.open.insert(connection, sender);
-            let client = self.client.clone();
-            let node = self.node.clone();
-            self.forwarding.spawn(async move {
-                forward(client, &node, connection, &agent, requests).await;
-                // Fails if the build has ended, and then the node needs no message.
-                send(&node, AgentData { connection, closed: true, ..AgentData::default() }).await;
-            });
+            self.connect(connection, agent);
         }
-        // Passes the data on. Returns true if the SSH agent has closed the connection, or too many messages
-        // wait.
-        let is_broken = |sender: &mpsc::Sender<BytesMessage>| {
-            !data.is_empty() && sender.try_send(BytesMessage { data: data.clone() }).is_err()
-        };
-        // Without its sender, the connection to the SSH agent is closed.
-        if closed || self.open.get(&connection).is_some_and(is_broken) {
+        // Dropping the sender of a connection closes the connection to the SSH agent.
+        if closed {
+            self.open.remove(&connection);
+            return;
+        }
+        if data.is_empty() {
+            return;
+        }
+        let Some(sender) = self.open.get(&connection) else { return };
+        // Sending fails if the SSH agent has closed the connection, or if too many messages wait.
+        if sender.try_send(BytesMessage { data }).is_err() {
             self.open.remove(&connection);
         }
+    }
+
+    /// Opens a connection to the SSH agent with the id `agent`, and forwards its traffic in the background.
+    fn connect(&mut self, connection: u32, agent: String) {
+        // Remove the tasks that have ended.
+        while self.forwarding.try_join_next().is_some() {}
+        let (sender, requests) = mpsc::channel(MAX_WAITING);
+        self.open.insert(connection, sender);
+        let client = self.client.clone();
+        let node = self.node.clone();
+        self.forwarding.spawn(async move {
+            forward(client, &node, connection, &agent, requests).await;
+            // Fails if the build has ended, and then the node needs no message.
+            send(&node, AgentData { connection, closed: true, ..AgentData::default() }).await;
+        });
     }
 }
 

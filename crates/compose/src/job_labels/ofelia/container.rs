@@ -41,7 +41,7 @@ pub(super) fn parse_exec(
 
 /// Converts a `job-run` or a `job-service-run`: a new container for each run.
 pub(super) fn parse_run(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, LabelProblem> {
-    // Both settings refer to an existing container, which a new container on any node cannot use.
+    // Both settings refer to an existing container, which Wharf does not support for this kind of job.
     if let Some((label, _)) = labels.take("container").or_else(|| labels.take("volumes-from")) {
         let hint = "declare the job as a service with deploy.x-wharf-schedule";
         return Err(LabelProblem::new(label, "is not supported", hint));
