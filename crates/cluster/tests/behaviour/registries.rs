@@ -91,6 +91,16 @@ fn image_names_are_qualified_with_the_default_registry() {
 }
 
 #[test]
+fn a_registry_that_is_also_a_mirror_brings_the_credentials_of_its_own_mirrors() {
+    let mut world = World::at_newest_level(1);
+    world.request(set_mirrors(REGISTRY, &["m.lan"])).unwrap();
+    world.request(set_mirrors("m.lan", &["n.lan"])).unwrap();
+    world.request(log_in("n.lan", "ann")).unwrap();
+    assert_eq!(world.state.logins_for([REGISTRY, "m.lan"]).len(), 1);
+    assert_eq!(world.state.logins_for([REGISTRY]).len(), 0);
+}
+
+#[test]
 fn credentials_for_a_pull_include_those_of_mirrors() {
     let mut world = World::at_newest_level(1);
     world.request(set_mirrors(REGISTRY, &["m.lan", "n.lan"])).unwrap();

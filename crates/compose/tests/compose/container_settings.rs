@@ -93,3 +93,12 @@ services:
     assert_eq!(select_services(&["other"], "seed,"), "web seed");
     assert_eq!(select_services(&["*"], ""), "web debug seed");
 }
+
+#[test]
+fn a_device_rate_that_is_a_list_is_an_error() {
+    let text =
+        "services: {web: {image: web, blkio_config: {device_read_bps: [{path: /dev/sda, rate: [1m]}]}}}";
+    let files = Files::new([("compose.yaml", text)]);
+    let errors = load_all(&files, &["compose.yaml"]).err().expect("the limit is not dropped");
+    assert!(errors.contains("rate"), "{errors}");
+}

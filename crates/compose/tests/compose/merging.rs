@@ -426,3 +426,13 @@ secrets: {{short: {{content: a}}, {0}1: {{content: a}}, {0}2: {{content: a}}}}",
     assert!(names.contains(&"store-preview-renovate-applicatife7b3ae5_short"), "{names:?}");
     assert!(names.iter().all(|name| name.len() <= 63) && names.windows(2).all(|pair| pair[0] != pair[1]));
 }
+
+#[test]
+fn an_empty_list_in_an_include_is_an_error() {
+    for (key, include) in [("path", "{path: []}"), ("env_file", "{path: db.yaml, env_file: []}")] {
+        let text = format!("include: [{include}]\nservices: {{web: {{image: web}}}}");
+        let files = Files::new([("compose.yaml", text.as_str()), ("db.yaml", "services: {db: {image: db}}")]);
+        let errors = load_all(&files, &["compose.yaml"]).err().expect("the include is not dropped silently");
+        assert!(errors.contains(&format!(".{key}: the list is empty")), "{errors}");
+    }
+}
