@@ -3,7 +3,7 @@
 
 mod output;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
 use wharf_build::dockerfile::RunNetwork;
-use wharf_build::exec::{Container, ContainerRunner, MountSource, NAME_PREFIX, Output};
+use wharf_build::exec::{CommandSettings, Container, ContainerRunner, MountSource, NAME_PREFIX, Output};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::Dns;
 use wharf_files::if_exists;
@@ -33,6 +33,8 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Smallest task id of a build command. The node's network identifies containers by task ids, so each command
 /// gets a random task id that is larger than every id that the cluster assigns.
 const MIN_BUILD_TASK_ID: u64 = 1 << 62;
+/// Host name of a command that has its own network namespace.
+const BUILD_HOSTNAME: &str = "build";
 
 /// Runs the commands of image builds.
 #[derive(Clone)]
@@ -52,16 +54,18 @@ impl NodeContainers {
         NodeContainers { runtime, network, node_config }
     }
 
-    /// Removes the containers of an earlier agent's builds. The agent continues after a timeout if a removal
-    /// hangs.
+    /// Removes the containers that builds of an earlier agent process have left. Waits for the removals for
+    /// at most `CLEAN_UP_TIMEOUT`, so that a removal that hangs does not keep the agent from starting.
     ///
     /// # Errors
     /// If the containers cannot be listed.
     pub async fn clean(&self) -> Result<(), RuntimeError> {
-        let listed =
-            self.runtime.list().await?.into_iter().filter(|listed| listed.id.starts_with(NAME_PREFIX));
-        let removals: Vec<_> =
-            listed.map(|listed| tokio::spawn(remove(self.runtime.clone(), listed.id))).collect();
+        let containers = self.runtime.list().await?;
+        let removals: Vec<_> = containers
+            .into_iter()
+            .filter(|container| container.id.starts_with(NAME_PREFIX))
+            .map(|container| tokio::spawn(remove(self.runtime.clone(), container.id)))
+            .collect();
         // After the timeout, the removals continue in the background.
         let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, futures::future::join_all(removals)).await;
         Ok(())
@@ -100,9 +104,14 @@ impl ContainerRunner for NodeContainers {
             Err(error) => Err(error),
         };
         let removal = clean_up.run().await;
+        // If both the removal and the command have failed, the error of the removal is returned.
+        let result = match removal {
+            Ok(()) => exit_code,
+            Err(error) => Err(error),
+        };
         // The error is flattened to one text. The builder prints all sources of an error, which would repeat
         // its cause.
-        removal.and(exit_code).map_err(|error| anyhow!(format_error(&error)))
+        result.map_err(|error| anyhow!(format_error(&error)))
     }
 }
 
@@ -171,14 +180,36 @@ impl NodeContainers {
             (_, None) => Namespace::Isolated,
         };
 
-        // Write the container's `/etc/hosts`, `/etc/resolv.conf` and `/etc/hostname`.
         let own_network = container.network != RunNetwork::Host;
-        let hostname = "build";
+        let directory = self.node_config.task_dir(task);
+        self.write_etc_files(&directory, own_network, attached, &settings)?;
+        spec.hostname = own_network.then(|| BUILD_HOSTNAME.to_owned());
+        spec.hosts_file = Some(directory.join(spec::HOSTS));
+        spec.resolv_conf_file = Some(directory.join(spec::RESOLV_CONF));
+        spec.hostname_file = own_network.then(|| directory.join(spec::HOSTNAME));
+        Ok(spec)
+    }
+
+    /// Writes the files for the container's `/etc/hosts`, `/etc/resolv.conf` and `/etc/hostname` to
+    /// `directory`. `own_network` is set unless the container shares the node's network namespace.
+    fn write_etc_files(
+        &self,
+        directory: &Path,
+        own_network: bool,
+        attached: Option<&Attachment>,
+        settings: &CommandSettings,
+    ) -> Result<()> {
         // A file that the node lacks counts as empty.
         let read = |path: &PathBuf| std::fs::read_to_string(path).unwrap_or_default();
         let hosts = if own_network {
             let address = attached.map(|attached| attached.address);
-            spec::create_hosts_file(address, Some(self.network.gateway()), hostname, None, &settings.hosts)
+            spec::create_hosts_file(
+                address,
+                Some(self.network.gateway()),
+                BUILD_HOSTNAME,
+                None,
+                &settings.hosts,
+            )
         } else {
             format!(
                 "{}\n{}",
@@ -186,7 +217,8 @@ impl NodeContainers {
                 spec::format_extra_hosts(None, &settings.hosts)
             )
         };
-        // Commands resolve names as tasks do. The node's own name servers may be on its loopback interface.
+        // A command on the bridge uses the agent's DNS server, as tasks do. It may not reach the node's own
+        // name servers, because they may be on the node's loopback interface.
         let node_resolv_conf = read(&self.node_config.resolv_conf);
         let dns = Dns::default();
         let resolv_conf = match self.node_config.dns_server {
@@ -195,22 +227,17 @@ impl NodeContainers {
             }
             _ => spec::adapt_resolv_conf(&node_resolv_conf, own_network, &dns),
         };
-        let directory = self.node_config.task_dir(task);
         let files = [
             (spec::HOSTS, hosts),
             (spec::RESOLV_CONF, resolv_conf),
-            (spec::HOSTNAME, format!("{hostname}\n")),
+            (spec::HOSTNAME, format!("{BUILD_HOSTNAME}\n")),
         ];
-        std::fs::create_dir_all(&directory)
-            .and_then(|()| {
-                files.iter().try_for_each(|(name, text)| std::fs::write(directory.join(name), text))
-            })
-            .with_context(|| format!("cannot write to {}", directory.display()))?;
-        spec.hostname = own_network.then(|| hostname.to_owned());
-        spec.hosts_file = Some(directory.join(spec::HOSTS));
-        spec.resolv_conf_file = Some(directory.join(spec::RESOLV_CONF));
-        spec.hostname_file = own_network.then(|| directory.join(spec::HOSTNAME));
-        Ok(spec)
+        let describe_failure = || format!("cannot write to {}", directory.display());
+        std::fs::create_dir_all(directory).with_context(describe_failure)?;
+        for (name, text) in files {
+            std::fs::write(directory.join(name), text).with_context(describe_failure)?;
+        }
+        Ok(())
     }
 
     async fn remove_container(&self, id: &str, task: TaskId) -> Result<()> {
@@ -260,6 +287,7 @@ impl CleanUp {
         Ok(attached??)
     }
 
+    /// Removes the container and its network now, so that the caller learns of an error.
     async fn run(mut self) -> Result<()> {
         match self.0.take() {
             Some(command) => command.remove().await,

@@ -52,9 +52,9 @@ fn bind_error((address, cause): (SocketAddr, io::Error)) -> anyhow::Error {
 
 impl DnsServer {
     /// Starts a server on these addresses of the node, over UDP and TCP. The name `host.wharf.internal`
-    /// resolves to the same addresses. Every answer is based on the latest data. Queries for external names
-    /// are forwarded to the name servers in the file `upstream` (the node's `/etc/resolv.conf`), which may
-    /// change.
+    /// resolves to the same addresses. Every answer is based on the latest value of `data`: the cluster's
+    /// services and tasks, and this node's containers. Queries for external names are forwarded to the name
+    /// servers in the file `upstream` (the node's `/etc/resolv.conf`), which may change.
     ///
     /// # Errors
     /// If the server cannot listen on one of the addresses.
@@ -70,7 +70,7 @@ impl DnsServer {
         DnsServer::start_on_sockets(sockets, data, upstream).map_err(bind_error)
     }
 
-    /// Starts a server on existing sockets.
+    /// Starts a server on existing sockets. An error names the address whose sockets cannot be used.
     fn start_on_sockets(
         sockets: Vec<ServerSockets>,
         data: watch::Receiver<Arc<DnsData>>,

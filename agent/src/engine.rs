@@ -1,6 +1,8 @@
-//! Serves the Docker Engine API to containers on two sockets. One is for the containers of this node. The
-//! other leads to the endpoint of the cluster, which controllers serve: it is for containers that were
-//! created there and have mounted Docker's socket.
+//! Serves the Docker Engine API on two Unix sockets:
+//!
+//! * The *node socket* is served by the agent itself, and shows the containers of this node.
+//! * The *cluster socket* forwards connections to the cluster-wide Engine API, which the controllers serve.
+//!   It is for containers that were created through that API and have mounted Docker's socket.
 
 mod peer;
 mod sockets;

@@ -11,6 +11,8 @@
 //! is detected again when the machine loses it. An address from `--advertise` is never replaced, because it
 //! may belong to a VPN that the cluster's packets must not leave: the node reports the loss of the address
 //! instead.
+//!
+//! The controllers use the translated address to tell which nodes share a *site*, that is a private network.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,8 +34,9 @@ use crate::network::router::Router;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// File in the data directory with the last address from `--advertise` that the machine itself had.
 const ADVERTISED_FILE: &str = "advertised-address";
-/// File in the data directory with the node's address and its last translated address, separated by a space.
-/// Without the file, the node would seem to be in another site for a moment after each start of its agent.
+/// File in the data directory with the node's address and its last translated address, such as
+/// `10.0.0.5 203.0.113.7`. A new agent process learns the translated address only in its first session, so
+/// without the file, the node would seem to be in another site until then.
 const TRANSLATION_FILE: &str = "translated-address";
 
 /// Address at which other nodes reach this node.
@@ -43,7 +46,7 @@ pub(crate) struct NodeAddress {
     /// How `address` was determined.
     origin: Origin,
     /// Path of `ADVERTISED_FILE`.
-    file: PathBuf,
+    advertised_file: PathBuf,
     /// Local address at which the packets of other nodes arrive; `None` while there is none.
     local: Option<IpAddr>,
     /// Source address of the connections to the controllers after NAT; `None` if they are not translated.
@@ -57,8 +60,8 @@ pub(crate) struct NodeAddress {
 enum Origin {
     /// Source address of connections to the controllers.
     Detected,
-    /// Detected again after the first address was lost. It may be a makeshift while a VPN is down, so every
-    /// check repeats the detection.
+    /// Detected again after the first address was lost. The new address may be a temporary substitute while a
+    /// VPN is down, so every check repeats the detection.
     Replaced,
     /// From `--advertise`, and an interface of the machine has or had this address.
     Own,
@@ -72,17 +75,27 @@ impl NodeAddress {
     /// `None` if there is neither.
     pub(crate) fn find(advertised: Option<IpAddr>, controllers: &[String], data_dir: &Path) -> Option<Self> {
         let address = advertised.or_else(|| find_address(controllers))?;
-        let file = data_dir.join(ADVERTISED_FILE);
-        let origin = match advertised {
-            None => Origin::Detected,
-            Some(_) if fs::read_to_string(&file).is_ok_and(|own| own == address.to_string()) => Origin::Own,
-            Some(_) => Origin::Forwarded,
+        let advertised_file = data_dir.join(ADVERTISED_FILE);
+        let origin = if advertised.is_none() {
+            Origin::Detected
+        } else if fs::read_to_string(&advertised_file).is_ok_and(|stored| stored == address.to_string()) {
+            Origin::Own
+        } else {
+            // `check` changes this to `Own` as soon as the machine has the address.
+            Origin::Forwarded
         };
+        // A stored translation is valid only for the address that it was stored with.
         let stored = fs::read_to_string(data_dir.join(TRANSLATION_FILE)).unwrap_or_default();
         let translated =
             stored.strip_prefix(&format!("{address} ")).and_then(|translated| translated.parse().ok());
-        let unchecked =
-            NodeAddress { address, origin, file, local: None, translated, former: BTreeSet::new() };
+        let unchecked = NodeAddress {
+            address,
+            origin,
+            advertised_file,
+            local: None,
+            translated,
+            former: BTreeSet::new(),
+        };
         Some(unchecked.check(controllers))
     }
 
@@ -93,22 +106,30 @@ impl NodeAddress {
         self.local = match self.origin {
             Origin::Detected | Origin::Own | Origin::Forwarded if is_present => Some(self.address),
             Origin::Detected | Origin::Replaced => self.detect_again(controllers),
+            // The advertised address is lost, and is never replaced.
             Origin::Own => None,
+            // The NAT gateway is assumed to forward to the address from which the machine connects to the
+            // outside.
             Origin::Forwarded => find_inner_address(self.address),
         };
         if is_present && self.origin == Origin::Forwarded {
+            // The file lets a later agent process tell a lost address from a forwarded one.
             self.origin = Origin::Own;
             let text = self.address.to_string();
-            if let Err(error) = write_atomically(&self.file, text.as_bytes(), 0o600, Durability::Full) {
-                tracing::warn!(%error, file = %self.file.display(), "cannot store the node's address");
+            if let Err(error) =
+                write_atomically(&self.advertised_file, text.as_bytes(), 0o600, Durability::Full)
+            {
+                tracing::warn!(%error, file = %self.advertised_file.display(), "cannot store the node's address");
             }
         }
         self
     }
 
-    /// Changes the address to the source address of connections to a controller, and returns it. The current
-    /// address stays if any controller is reached from it. Returns `None` if no controller has a route.
+    /// Changes the node's address to the source address of connections to a controller, and returns it. The
+    /// current address stays if any controller is reached from it. Returns `None` if no controller has a
+    /// route with the IP version of the current address.
     fn detect_again(&mut self, controllers: &[String]) -> Option<IpAddr> {
+        // `find_address` returns only the first result for a list, so it is called for each controller alone.
         let sources = controllers.chunks(1).filter_map(find_address);
         let sources: Vec<IpAddr> =
             sources.filter(|source| source.is_ipv4() == self.address.is_ipv4()).collect();
@@ -131,18 +152,21 @@ impl NodeAddress {
         if self.is_lost() { Some(self.address) } else { self.local }
     }
 
+    /// Returns whether the machine had the address from `--advertise`, and no longer has it.
     fn is_lost(&self) -> bool {
         self.origin == Origin::Own && self.local.is_none()
     }
 
-    /// Writes the address into the node's description. Returns whether that has changed.
+    /// Writes the node's address, whether it is lost, and the translated address into the node's description.
+    /// Returns whether the description has changed.
     pub(crate) fn describe(&self, description: &mut NodeDescription) -> bool {
         let address = self.address.to_string();
         let is_lost = self.is_lost();
         let translated = self.translated.map(|address| address.to_string()).unwrap_or_default();
-        let previous = std::mem::replace(&mut description.translated_address, translated);
-        if (&description.address, description.address_lost) == (&address, is_lost) {
-            return previous != description.translated_address;
+        let has_translation_changed = description.translated_address != translated;
+        description.translated_address = translated;
+        if description.address == address && description.address_lost == is_lost {
+            return has_translation_changed;
         }
         if is_lost {
             tracing::error!(
@@ -188,17 +212,22 @@ impl NodeAddress {
         }
     }
 
-    /// Detects whether a NAT gateway translates the node's address to `seen` on the way to the controllers.
-    /// This is irrelevant if the node advertises an address from which it does not connect, such as its
-    /// address in a VPN.
+    /// Updates and stores the translated address, given that a controller has seen a connection come from
+    /// `seen`.
     fn detect_translation(&mut self, seen: IpAddr, controllers: &[String]) {
-        let is_own = seen == self.address || self.former.contains(&seen) || is_local(seen);
-        let translated = (!is_own && find_address(controllers) == Some(self.address)).then_some(seen);
-        if std::mem::replace(&mut self.translated, translated) == translated {
+        // A session may have started before the node's address changed, so a former address is no sign of
+        // NAT.
+        let is_own_address = seen == self.address || self.former.contains(&seen) || is_local(seen);
+        // A translation is irrelevant if the node advertises an address from which it does not connect, such
+        // as its address in a VPN.
+        let is_translated = !is_own_address && find_address(controllers) == Some(self.address);
+        let translated = is_translated.then_some(seen);
+        if self.translated == translated {
             return;
         }
+        self.translated = translated;
         tracing::info!(router = ?translated, "the NAT between this node and the controllers has changed");
-        let file = self.file.with_file_name(TRANSLATION_FILE);
+        let file = self.advertised_file.with_file_name(TRANSLATION_FILE);
         let text = translated.map(|translated| format!("{} {translated}", self.address)).unwrap_or_default();
         if let Err(error) = write_atomically(&file, text.as_bytes(), 0o600, Durability::Full) {
             tracing::warn!(%error, file = %file.display(), "cannot store the address of the node's router");

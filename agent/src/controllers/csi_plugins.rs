@@ -32,11 +32,9 @@ pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::
     let mut watchers: BTreeMap<(TaskId, u32), JoinHandle<()>> = BTreeMap::new();
     loop {
         let running = worker.list_csi_plugins();
-        let ended = watchers
-            .keys()
-            .copied()
-            .filter(|key| !running.iter().any(|(task, pid, _)| (*task, *pid) == *key));
-        for (task, pid) in Vec::from_iter(ended) {
+        let is_running = |key: &(TaskId, u32)| running.iter().any(|(task, pid, _)| (*task, *pid) == *key);
+        let ended: Vec<(TaskId, u32)> = watchers.keys().copied().filter(|key| !is_running(key)).collect();
+        for (task, pid) in ended {
             if let Some(watcher) = watchers.remove(&(task, pid)) {
                 watcher.abort();
                 // Wait for the watcher to end, or it could add its plugin to the description again.
@@ -52,6 +50,7 @@ pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::
     }
 }
 
+/// Probes the plugin that runs as `task`, and writes each result into the description. Never returns.
 async fn watch_plugin(
     worker: Arc<Worker>,
     description: watch::Sender<NodeDescription>,
@@ -59,7 +58,8 @@ async fn watch_plugin(
     pid: u32,
     role: CsiRole,
 ) {
-    // The specification does not let capabilities and ids change while a plugin runs.
+    // The CSI specification does not let a plugin's capabilities and ids change while it runs, so they are
+    // requested only once.
     let mut cached: Option<CsiPlugin> = None;
     let backoff = ExponentialBuilder::new().with_min_delay(FIRST_DELAY).with_max_delay(PROBE_INTERVAL);
     let backoff = backoff.with_factor(1.5).without_max_times();
@@ -79,7 +79,8 @@ async fn watch_plugin(
                 cached = Some(plugin.clone());
                 (plugin, PROBE_INTERVAL)
             }
-            // The delays grow, because each new text of an error becomes an entry of the controllers' log.
+            // Each new error text changes the description, and so adds an entry to the Raft log. The delays
+            // grow to limit the number of such entries.
             Err(error) => {
                 let failed = CsiPlugin { problem: format_error(&error), ..CsiPlugin::default() };
                 (failed, delays.next().unwrap_or(PROBE_INTERVAL))
@@ -99,7 +100,9 @@ fn set_plugin(description: &watch::Sender<NodeDescription>, task: TaskId, plugin
             return false;
         }
         plugins.retain(|known| known.task != task);
-        plugins.extend(plugin);
+        if let Some(plugin) = plugin {
+            plugins.push(plugin);
+        }
         plugins.sort_by(|first, second| first.task.cmp(&second.task));
         true
     });

@@ -1,4 +1,7 @@
 //! Describes this node to the controllers, and keeps the description up to date while the agent runs.
+//!
+//! The description is the value of a `watch` channel. Each `update_…` function is a background loop that
+//! maintains some of its fields, and `session/connected.rs` sends every change to the leader.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -57,6 +60,8 @@ pub fn describe_node(
         runtimes,
         labels: settings.labels.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        // These three flags announce features that older agents lack: mounting the files of a project,
+        // limiting published ports to source addresses, and keeping the writable paths of a project.
         has_project_files: true,
         limits_sources: true,
         has_directories: true,
@@ -67,7 +72,8 @@ pub fn describe_node(
     }
 }
 
-/// Only the machine's root user can mount btrfs.
+/// Returns whether the node can take part in volumes with a standby, that is a copy on a second node. Such
+/// volumes use btrfs, which only the machine's root user can mount, so a rootless agent cannot.
 fn can_keep_standbys(host: &HostFacts) -> bool {
     host.user_namespace.is_none() && crate::volumes::standby::is_supported()
 }
@@ -88,6 +94,8 @@ pub(crate) fn spawn_updates(
     tokio::spawn(retry_plugin_unmounts(worker.clone()));
     tokio::spawn(update_taken_ports(worker.clone(), description.clone()));
     tokio::spawn(update_devices(settings.cdi_specs.clone(), description.clone()));
+    // The router configures the node's container networks. Without it, the node runs only containers with the
+    // network mode "host" or "none".
     set_field(description, |description| &mut description.host_network_only, router.is_none());
     if let Some(router) = router {
         tokio::spawn(update_wireguard_key(router.clone(), description.clone()));
@@ -123,6 +131,7 @@ async fn update_wireguard_key(router: Arc<Router>, description: watch::Sender<No
     }
 }
 
+/// Reports the nodes that the router's periodic checks do not reach from this node.
 async fn update_unreached_nodes(router: Arc<Router>, description: watch::Sender<NodeDescription>) {
     let report = |nodes: BTreeSet<NodeId>| {
         let ids = nodes.iter().take(MAX_UNREACHED_NODES).map(ToString::to_string).collect();
@@ -131,6 +140,7 @@ async fn update_unreached_nodes(router: Arc<Router>, description: watch::Sender<
     router.watch_paths(report).await;
 }
 
+/// Reports the ports that this node should publish, but that other processes on it occupy, such as `22/tcp`.
 async fn update_taken_ports(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
     let Some(mut taken) = worker.watch_taken_ports() else { return };
     loop {
@@ -143,6 +153,9 @@ async fn update_taken_ports(worker: Arc<Worker>, description: watch::Sender<Node
     }
 }
 
+/// Reports the addresses that the machine may use as the source of connections. The floating address (an IP
+/// address that fails over between nodes) is one of them, so they are also read when the node gains or loses
+/// it.
 async fn update_addresses(
     router: Arc<Router>,
     mut has_floating_address: watch::Receiver<bool>,
@@ -163,6 +176,7 @@ async fn update_addresses(
     }
 }
 
+/// Reports the names of the CNI plugin lists that are available on this node.
 async fn update_conf_lists(mut lists: PluginLists, description: watch::Sender<NodeDescription>) {
     loop {
         set_field(&description, |description| &mut description.conf_lists, lists.names());
@@ -179,6 +193,7 @@ async fn update_volume_plugins(mut plugins: PluginList, description: watch::Send
     }
 }
 
+/// Periodically repeats the unmounts that volume plugins have not answered. Does not change the description.
 async fn retry_plugin_unmounts(worker: Arc<Worker>) {
     loop {
         worker.retry_plugin_unmounts().await;
@@ -186,6 +201,8 @@ async fn retry_plugin_unmounts(worker: Arc<Worker>) {
     }
 }
 
+/// Reports the devices that the CDI (Container Device Interface) files in `directories` offer. The files are
+/// parsed again only when they have changed.
 async fn update_devices(directories: Vec<PathBuf>, description: watch::Sender<NodeDescription>) {
     let mut known_versions = None;
     loop {

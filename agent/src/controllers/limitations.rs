@@ -39,6 +39,7 @@ pub(crate) fn spawn_updates(
     }
 }
 
+/// Reports a limitation while a task has a memory limit, which this node's kernel cannot enforce.
 async fn update_memory(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
     loop {
         set_limitation(&description, "memory", worker.has_memory_limits().then_some(MEMORY_UNLIMITED));
@@ -46,6 +47,8 @@ async fn update_memory(worker: Arc<Worker>, description: watch::Sender<NodeDescr
     }
 }
 
+/// Reports `text` as a limitation while this node holds the floating address, an IP address that fails over
+/// between nodes. Only used in clouds that ignore ARP, where no packets arrive for that address.
 async fn update_floating_address(
     text: String,
     mut is_held: watch::Receiver<bool>,
@@ -60,12 +63,15 @@ async fn update_floating_address(
     }
 }
 
+/// Reports the subnets that the machine routes elsewhere than to containers, so that new networks avoid them.
+/// If such a subnet already overlaps the addresses of containers, also reports that as a limitation.
 fn report_routes(table: &RouteTable, description: &watch::Sender<NodeDescription>) {
     let subnets = table.list_foreign_subnets().iter().map(ToString::to_string).collect();
     super::description::set_field(description, |description| &mut description.routed_subnets, subnets);
     set_limitation(description, "routes", table.describe_conflict().as_deref());
 }
 
+/// Sets the limitation with the key `topic`, or removes it if `text` is `None`.
 fn set_limitation(description: &watch::Sender<NodeDescription>, topic: &str, text: Option<&str>) {
     description.send_if_modified(|description| {
         if description.limitations.get(topic).map(String::as_str) == text {

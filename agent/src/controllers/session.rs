@@ -51,7 +51,7 @@ use backoff::Backoff;
 pub struct Session {
     /// Supervisor of the proxy; `None` if the node has no networks.
     pub proxy: Option<Arc<crate::proxy::Proxy>>,
-    /// This node's part in keeping the floating address.
+    /// This node's role in holding the floating address, an IP address that fails over between nodes.
     pub floating_address: Arc<FloatingAddress>,
     /// Runs the assigned tasks.
     pub worker: Arc<Worker>,
@@ -112,8 +112,8 @@ pub enum SessionError {
     /// The controller sent nothing for this time.
     #[error("the controller sent nothing for {} ms", .0.as_millis())]
     TimedOut(Duration),
-    /// The machine has lost its address. The controller decides at the start of a session what follows from
-    /// that.
+    /// The machine has lost its address. The agent ends the session, because the leader checks the address
+    /// only when a session starts: it then refuses the node, unless the cluster has no other node.
     #[error("this machine has lost its address")]
     AddressLost,
     /// The assignment is not valid.
@@ -130,7 +130,8 @@ impl SessionError {
         if leader.is_empty() { SessionError::NoLeader } else { SessionError::Redirected(leader) }
     }
 
-    /// Sets the controller that is tried first after a session with the one at `address` has ended like this.
+    /// Sets the controller that is tried next, after the session with the controller at `address` has ended
+    /// with this error.
     pub fn choose_next_controller(&self, dialer: &Dialer, address: &str) {
         match self {
             SessionError::Redirected(leader) => dialer.prefer(leader),
@@ -146,7 +147,8 @@ impl SessionError {
 
 impl From<tonic::Status> for SessionError {
     fn from(status: tonic::Status) -> Self {
-        // Sessions are only opened with controllers that have a certificate of this node's cluster.
+        // The header can be trusted, because sessions are only opened with controllers that have a
+        // certificate of this node's cluster.
         if status.code() == Code::PermissionDenied && status.metadata().contains_key(NODE_REMOVED_HEADER) {
             return SessionError::Removed;
         }
@@ -175,8 +177,9 @@ impl Session {
                     tracing::error!(%end, "stopping routes, published ports and the tasks of services");
                     self.stop_serving().await;
                 }
-                // The cluster does not know the node. It may have been restored from an older backup, so the
-                // tasks continue.
+                // The cluster does not know the node. The cluster may have been restored from an older
+                // backup, so the running tasks continue. But they may also run elsewhere, so `mark_refused`
+                // keeps the worker from restarting tasks on its own.
                 SessionError::Failed { code: Code::PermissionDenied, .. } => {
                     self.worker.mark_refused();
                     self.floating_address.resign().await;
@@ -203,7 +206,8 @@ impl Session {
 
     /// Stops the tasks of services, the proxy's routes and the published ports of a removed node, because the
     /// cluster may run them elsewhere by now. Each step is idempotent, and stores its result for the next
-    /// agent process. A cluster that accepts the node again, after a restore, sends everything anew.
+    /// agent process. `run` repeats the call after each refused session, which retries a failed step. A
+    /// cluster that accepts the node again, after a restore, sends everything anew.
     async fn stop_serving(&self) {
         self.worker.mark_refused();
         self.floating_address.resign().await;
@@ -211,6 +215,7 @@ impl Session {
             tracing::error!(error = format_error(&error), "cannot stop the tasks of services; retrying");
         }
         if let Some(proxy) = &self.proxy {
+            // An update without ports makes the proxy drop all routes.
             proxy.apply_update(ProxyNews::default()).await;
         }
         let no_networks = NetworkNews { full: true, ..NetworkNews::default() };
@@ -237,6 +242,7 @@ impl Session {
             Ok(connected) => connected,
             Err(error) => return (None, error.into()),
         };
+        // These components send their own requests to the leader, over the session's connection.
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
         self.worker.standbys().set_controller(connected.channel.clone());
         let client = exchange::create_client(connected.channel.clone());

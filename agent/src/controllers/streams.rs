@@ -16,7 +16,7 @@ use wharf_build::exec::Builder;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
-use wharf_proto::v1::{OpenStream, RemovedLogs, StreamData, UsageHistory, interaction};
+use wharf_proto::v1::{NodeUsage, OpenStream, RemovedLogs, StreamData, UsageHistory, interaction};
 
 use crate::error::format_error;
 use crate::history::{History, HistoryUpdates};
@@ -24,11 +24,11 @@ use crate::proxy::Proxy;
 use crate::worker::{Worker, stream_data};
 use crate::{images, interact, logs, usage};
 
-/// Maximum number of streams with data that are open at the same time.
+/// Maximum number of streams with bulk data that are open at the same time.
 const MAX_STREAMS: usize = 64;
 /// Number of messages that can wait to be sent in a stream.
 const MAX_QUEUED_MESSAGES: usize = 8;
-/// Number of series in one message. Each can have 20 kB.
+/// Number of time series in one message of a usage history. Each series can have 20 kB.
 const SERIES_PER_MESSAGE: usize = 50;
 
 /// Opens streams. Cheap to clone.
@@ -65,7 +65,7 @@ impl Streams {
     pub fn open(&self, mut client: AgentApiClient<Channel>, node: String, request: OpenStream) {
         let streams = self.clone();
         tokio::spawn(async move {
-            // These logins to registries are removed when the stream ends.
+            // A request can carry logins to registries. The guard removes them when the stream ends.
             let _logins = streams.worker.registries().add_temporary_logins(request.logins);
             let (sender, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
             let first = StreamData { data: Some(Data::StreamId(request.stream_id)) };
@@ -80,7 +80,12 @@ impl Streams {
         });
     }
 
-    /// Handles the request for which the controller wanted the stream.
+    /// Handles the request for which the controller wanted the stream. `sender` carries the answer, and
+    /// `stream` the controller's messages.
+    ///
+    /// A branch returns early if the stream needs no further closing: either the controller has closed it,
+    /// which cancels the work, or the called function owns the stream. All other branches reach the end of
+    /// this function, which closes the stream.
     async fn serve(
         &self,
         request: Option<What>,
@@ -90,7 +95,7 @@ impl Streams {
     ) {
         // Requests without bulk data do not count towards `MAX_STREAMS`: many clients may wait for the exit
         // of a container, and users must be able to stop a container while many others read logs.
-        let _permit = if has_no_data(request.as_ref()) {
+        let _permit = if is_lightweight(request.as_ref()) {
             None
         } else {
             let Ok(permit) = self.open_streams.try_acquire() else {
@@ -135,19 +140,12 @@ impl Streams {
                 }
             }
             Some(What::Usage(request)) => {
-                let counters =
-                    OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_counters())).await;
-                let mut usage = if request.only_proxy {
-                    Box::default()
-                } else {
-                    Box::new(Box::pin(usage::read_usage(&self.worker)).await)
-                };
-                let json = counters.flatten().and_then(|counters| serde_json::to_vec(&counters).ok());
-                usage.proxy = json.unwrap_or_default().into();
+                let usage = self.read_usage(request.only_proxy).await;
                 // This fails if the leader no longer waits.
                 let _ = sender.send(stream_data(Data::Usage(usage))).await;
             }
             Some(What::UsageHistory(query)) => {
+                // A node that takes no measurements answers with an empty history.
                 let answer = OptionFuture::from(self.history.as_deref().map(|history| history.answer(query)));
                 let answer = tokio::select! {
                     answer = Box::pin(answer) => answer.unwrap_or_default(),
@@ -155,6 +153,7 @@ impl Streams {
                 };
                 send_history(answer, &sender).await;
             }
+            // Lists the logs that the node keeps of removed tasks. An empty name selects all of them.
             Some(What::RemovedLogs(request)) => {
                 let mut answer = RemovedLogs::default();
                 self.worker.visit_removed_logs(|log| {
@@ -171,6 +170,7 @@ impl Streams {
                 // This fails if the leader no longer waits.
                 let _ = sender.send(stream_data(Data::Bytes(lines.unwrap_or_default().into()))).await;
             }
+            // Sends a blob of an image to the leader, which passes it on to another node.
             Some(What::Blob(request)) => {
                 let Some(neighbours) = self.worker.images().neighbours() else {
                     return send_error("this node passes no images on".to_owned(), sender, stream).await;
@@ -183,9 +183,12 @@ impl Streams {
                     return send_error(format_error(&error), sender, stream).await;
                 }
             }
+            // Concerns a volume with a standby, that is a copy on a second node.
             Some(What::Standby(request)) => {
                 return Box::pin(self.worker.standbys().answer_leader(request, sender, stream)).await;
             }
+            // `VolumeOut` and `VolumeIn` are the two ends of a volume's move if one of the agents is too old
+            // for `Volume`.
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,
@@ -209,10 +212,28 @@ impl Streams {
         drop(sender);
         wait_until_closed(&mut stream).await;
     }
+
+    /// Returns the node's resource usage, with the proxy's counters as JSON. With `only_proxy`, the other
+    /// fields stay empty.
+    async fn read_usage(&self, only_proxy: bool) -> Box<NodeUsage> {
+        let counters = match &self.proxy {
+            Some(proxy) => proxy.read_counters().await,
+            None => None,
+        };
+        let mut usage: Box<NodeUsage> = if only_proxy {
+            Box::default()
+        } else {
+            Box::new(Box::pin(usage::read_usage(&self.worker)).await)
+        };
+        let json = counters.and_then(|counters| serde_json::to_vec(&counters).ok());
+        usage.proxy = json.unwrap_or_default().into();
+        usage
+    }
 }
 
-/// Returns whether a request only controls a container, calls a CSI plugin or reads counters or lists.
-fn has_no_data(request: Option<&What>) -> bool {
+/// Returns whether a request carries no bulk data: it only controls a container, calls a CSI plugin, or reads
+/// counters or lists.
+fn is_lightweight(request: Option<&What>) -> bool {
     let Some(What::Interaction(request)) = request else {
         return matches!(
             request,

@@ -54,6 +54,7 @@ pub(crate) async fn update_trouble(
         let trouble: String = trouble.chars().take(MAX_REASON_CHARS).collect();
         description.send_if_modified(|description| {
             let is_new = description.trouble != trouble;
+            // A shutdown is not a fault, so it is not logged as an error.
             if is_new && trouble.is_empty() {
                 tracing::info!("this node takes new tasks again");
             } else if is_new && !shutting_down {

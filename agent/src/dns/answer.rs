@@ -19,6 +19,13 @@ const NODE_NAMES: [&str; 2] = ["host.wharf.internal", "host.docker.internal"];
 
 /// Answers a query from the address `client`. Returns `None` if the name doesn't belong to the cluster and
 /// must be forwarded. `node_addresses` are the addresses for [`NODE_NAMES`].
+///
+/// The name is tried in this order:
+///
+/// 1. as a reverse lookup, such as `4.3.2.10.in-addr.arpa`;
+/// 2. as a name of the node;
+/// 3. as the name of a service or task, after the client's links have been resolved;
+/// 4. as a port of a service or task, such as `_80._tcp.web`.
 pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, query: &Query) -> Option<Answer> {
     // Queries are refused unless they come from a container of this node, because open resolvers can be
     // abused for attacks. Programs treat this as a temporary failure, not as a missing name.
@@ -31,13 +38,15 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
     let name = normalize_name(&query.name)?;
     if let Some(address) = parse_reverse_lookup(&query.name, &name) {
         let node_name = node_addresses.contains(&address).then_some(NODE_NAMES[0]);
+        if let Some(host) = index.find_name(networks, address).or(node_name) {
+            return Some(create_ptr_answer(query, host));
+        }
         // Queries for addresses of the cluster are never forwarded, because other name servers cannot know
         // them.
-        let unknown = || Answer { authoritative: true, ..Answer::without_records(ResponseCode::NXDomain) };
-        return match index.find_name(networks, address).or(node_name) {
-            Some(name) => Some(create_ptr_answer(query, name)),
-            None => index.is_cluster_address(address).then(unknown),
-        };
+        if index.is_cluster_address(address) {
+            return Some(Answer { authoritative: true, ..Answer::without_records(ResponseCode::NXDomain) });
+        }
+        return None;
     }
     if NODE_NAMES.contains(&name.as_str()) {
         return Some(create_address_answer(query, node_addresses.iter().copied()));
@@ -55,11 +64,11 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
             _ => create_address_answer(query, targets.iter().flat_map(|target| target.addresses).copied()),
         });
     }
-    let (port, protocol, name) = parse_srv_name(&name)?;
-    let targets = index.find(&client, name)?;
+    let (port, protocol, host) = parse_srv_name(&name)?;
+    let targets = index.find(&client, host)?;
     Some(match query.query_type {
         RecordType::SRV => {
-            create_srv_answer(query, name, &targets, |target| vec![target.container_port(port, protocol)])
+            create_srv_answer(query, host, &targets, |target| vec![target.container_port(port, protocol)])
         }
         // A name with a port and a protocol has only SRV records.
         _ => create_authoritative_answer(Vec::new()),
@@ -111,8 +120,8 @@ fn create_authoritative_answer(answers: Vec<Record>) -> Answer {
     Answer { authoritative: true, answers, ..Answer::default() }
 }
 
-/// Returns the addresses of the requested family. If there are none, the answer is empty but successful:
-/// programs that query both families would apply the error "no such name" to both.
+/// Returns the addresses of the requested family. If there are none, the answer is empty but successful,
+/// because programs that query both families would apply the error "no such name" to both.
 fn create_address_answer(query: &Query, addresses: impl Iterator<Item = IpAddr>) -> Answer {
     let requested = addresses.filter(|address| match query.query_type {
         RecordType::A => address.is_ipv4(),
@@ -123,6 +132,8 @@ fn create_address_answer(query: &Query, addresses: impl Iterator<Item = IpAddr>)
     create_authoritative_answer(requested.map(record).collect())
 }
 
+/// Returns the answer to a reverse lookup that has found `name`. It is empty for other record types than PTR
+/// and ANY.
 fn create_ptr_answer(query: &Query, name: &str) -> Answer {
     let is_requested = matches!(query.query_type, RecordType::PTR | RecordType::ANY);
     let name = if is_requested { parse_absolute_name(name) } else { None };

@@ -42,7 +42,7 @@ pub struct Forwarder {
 
 #[derive(Debug, Default)]
 struct ServerCache {
-    /// Modification time, inode and size of the file when it was read.
+    /// Modification time (seconds and nanoseconds), inode and size of the file when it was read.
     file_version: Option<(i64, i64, u64, u64)>,
     /// Name servers that the file lists.
     configured_servers: Vec<IpAddr>,
@@ -78,7 +78,8 @@ impl Forwarder {
                 }
                 Err(error) => {
                     tracing::debug!(server = %address, name = %query.name, %error, "a name server did not answer");
-                    // Other errors come from the query or the records, not from the server.
+                    // Only a transport error counts against the server. Other errors come from the query or
+                    // the records.
                     if error.is_transport_error() {
                         unresponsive.push(address);
                     }
@@ -93,7 +94,7 @@ impl Forwarder {
         Answer::without_records(ResponseCode::ServFail)
     }
 
-    /// Returns the name servers to try, in order.
+    /// Returns the name servers to try, in their configured order, but with recently unresponsive ones last.
     fn select_servers(&self, servers: Option<&[IpAddr]>) -> Vec<(IpAddr, UpstreamServer)> {
         let mut cache = self.cache.lock();
         let addresses = match servers {
@@ -117,7 +118,7 @@ impl ServerCache {
         let version = |file: Metadata| (file.mtime(), file.mtime_nsec(), file.ino(), file.size());
         let file_version = std::fs::metadata(file).ok().map(version);
         if file_version.is_none() || file_version != self.file_version {
-            // Without the file, the name server is at the loopback address, as resolv.conf(5) says.
+            // A missing file counts as empty, for which `parse_name_servers` returns the default.
             self.configured_servers = parse_name_servers(&std::fs::read_to_string(file).unwrap_or_default());
             self.file_version = file_version;
         }
@@ -158,8 +159,8 @@ fn create_resolver(address: IpAddr) -> Result<TokioResolver, NetError> {
     options.use_hosts_file = ResolveHosts::Never;
     options.cache_size = CACHE_SIZE;
     options.timeout = SERVER_TIMEOUT;
-    // The number of repetitions. There is time for one only if the query fails early: after `SERVER_TIMEOUT`,
-    // the forwarder tries the next server.
+    // In hickory, `attempts` is the number of retries. There is time for a retry only if the query fails
+    // early, because the forwarder tries the next server after `SERVER_TIMEOUT`.
     options.attempts = 1;
     builder.build()
 }
@@ -174,12 +175,14 @@ fn convert_response(found: Message) -> Answer {
     }
 }
 
+/// Converts a negative answer. Its SOA record is kept, because it tells clients how long they may cache it.
 fn convert_missing_records(no_records: NoRecords) -> Answer {
     let authorities = no_records.soa.map(|soa| soa.into_record_of_rdata()).into_iter().collect();
     Answer { authorities, ..Answer::without_records(no_records.response_code) }
 }
 
-/// Returns the name servers in the text of a `resolv.conf`.
+/// Returns the name servers in the text of a `resolv.conf`. If it names none, returns the loopback address,
+/// as resolv.conf(5) specifies.
 fn parse_name_servers(resolv_conf: &str) -> Vec<IpAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();

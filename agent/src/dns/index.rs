@@ -43,7 +43,8 @@ struct Zone {
     services: HashMap<String, Vec<ServiceId>>,
     /// Tasks by host name and alias.
     hosts: HashMap<String, BTreeSet<(ServiceId, TaskId)>>,
-    /// Host names by address and task, and names of services by their address alone.
+    /// Names for reverse lookups: the host name of a task under `(address, Some(task))`, and the name of a
+    /// service under `(virtual IP, None)`.
     names_by_address: BTreeMap<(IpAddr, Option<TaskId>), String>,
 }
 
@@ -63,8 +64,7 @@ struct NamedService {
 /// Task that can be reached.
 #[derive(Debug, PartialEq)]
 struct NamedTask {
-    /// Unset until the task has passed its health check. The names of its service do not resolve to it
-    /// before.
+    /// Set once the task has passed its health check. Only then do the names of its service resolve to it.
     is_ready: bool,
     /// Name that resolves to this task only, if there is one.
     name: String,
@@ -108,13 +108,16 @@ impl NameIndex {
                 zone.add_service(view, *vni, *id, service, service_network);
             }
         }
-        view.tasks.keys().chain(view.starting_tasks.keys()).for_each(|id| index.add_task(view, *id));
+        for id in view.tasks.keys().chain(view.starting_tasks.keys()) {
+            index.add_task(view, *id);
+        }
         index
     }
 
     /// Updates the tables for new data. If only tasks have changed, only their entries are replaced.
     /// Otherwise, the tables are rebuilt.
     pub fn update(&mut self, data: Arc<DnsData>) {
+        // `between` returns `None` if something has changed that may concern every entry, such as a network.
         let change = ViewChange::between(&self.data.view, &data.view);
         let Some(change) = change.filter(|change| change.services.is_empty()) else {
             *self = NameIndex::new(data);
@@ -122,7 +125,9 @@ impl NameIndex {
         };
         for id in change.list_tasks() {
             if let Some((old, _)) = find_task(&self.data.view, id) {
-                self.zones.values_mut().for_each(|zone| zone.remove_task(old.service, id));
+                for zone in self.zones.values_mut() {
+                    zone.remove_task(old.service, id);
+                }
             }
             self.add_task(&data.view, id);
         }
@@ -138,10 +143,16 @@ impl NameIndex {
         }
     }
 
-    /// Finds the services or tasks for a name in lower case. Searches the container's networks in the order
-    /// of their VNIs, first for services of its own stack, then for the services of all stacks. As in Docker,
-    /// a name can end in the name of a network, in which it is searched then. The result is empty if the name
-    /// resolves to tasks of which none can be reached now, and `None` if no network has the name.
+    /// Finds the services or tasks for a name in lower case. The first of these searches that knows the name
+    /// wins:
+    ///
+    /// 1. the name, in the container's own stack;
+    /// 2. the name, in all stacks;
+    /// 3. `NAME.NETWORK` (as in Docker), in that network and the container's own stack;
+    /// 4. `NAME.NETWORK`, in that network and all stacks.
+    ///
+    /// Each search visits the container's networks in the order of their VNIs. The result is empty if the
+    /// name resolves to tasks of which none can be reached now, and `None` if no network has the name.
     pub fn find(&self, client: &DnsClient<'_>, name: &str) -> Option<Vec<NameTarget<'_>>> {
         let zones = || client.networks.iter().filter_map(|vni| self.zones.get(vni));
         let find = |stack| zones().find_map(|zone| zone.find(name, stack));
@@ -162,6 +173,7 @@ impl NameIndex {
     /// Returns the name of the service or task with this address in one of the networks, if there is one.
     pub fn find_name(&self, networks: &BTreeSet<u32>, address: IpAddr) -> Option<&str> {
         let zones = networks.iter().filter_map(|vni| self.zones.get(vni));
+        // The range has all entries of the address. If several tasks have it, the highest task id wins.
         let mut names = zones.filter_map(|zone| {
             zone.names_by_address.range((address, None)..=(address, Some(TaskId(u64::MAX)))).next_back()
         });
@@ -170,6 +182,7 @@ impl NameIndex {
 
     /// Returns whether an address belongs to any network of the cluster on this node.
     pub fn is_cluster_address(&self, address: IpAddr) -> bool {
+        // A container's IPv6 address is derived from its IPv4 address, and subnets are stored as IPv4.
         let address = match address {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(address) => ipv4_of(address),
@@ -218,12 +231,14 @@ impl Zone {
             dual_stack_addresses(service_network.address, ipv6).collect()
         };
         self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
-        let ports = service.list_ports();
-        let ports = ports.collect();
-        let tasks = BTreeMap::new();
-        let is_preview = service.is_preview;
-        self.members
-            .insert(id, NamedService { stack: service.stack.clone(), is_preview, addresses, ports, tasks });
+        let member = NamedService {
+            stack: service.stack.clone(),
+            is_preview: service.is_preview,
+            addresses,
+            ports: service.list_ports().collect(),
+            tasks: BTreeMap::new(),
+        };
+        self.members.insert(id, member);
         let mut names: BTreeSet<String> =
             service_network.aliases.iter().map(|alias| alias.to_lowercase()).collect();
         names.extend([format!("{name}.{stack}"), format!("{stack}_{name}"), name]);
@@ -276,47 +291,70 @@ impl Zone {
         }
     }
 
-    /// Finds the services or tasks for a name, within one stack or in all of them. A name is tried as a
-    /// service, as `tasks.SERVICE`, as the host name or alias of a task, and as `SERVICE.SLOT`.
-    /// `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are answered even if no task has this host name now, so that
-    /// such queries are not forwarded to external name servers.
+    /// Finds the services or tasks for a name, within `stack`, or in all stacks if that is `None`.
     fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
-        let is_in_stack = |service: &NamedService| match stack {
+        let is_visible = |service: &NamedService| match stack {
             Some(stack) => service.stack == stack,
             None => service.is_known_to_others_as(name),
         };
-        let services = |name: &str| {
-            let matching = self.services.get(name)?.iter().filter_map(|id| self.members.get(id));
-            let matching = matching.filter(|service| is_in_stack(service));
-            Some(matching.collect::<Vec<_>>()).filter(|services| !services.is_empty())
-        };
-        if let Some(services) = services(name) {
+
+        // `web`: a service.
+        if let Some(services) = self.find_services(name, &is_visible) {
             return Some(services.into_iter().flat_map(NamedService::targets).collect());
         }
-        if let Some(services) = name.strip_prefix("tasks.").and_then(services) {
-            return Some(services.into_iter().flat_map(NamedService::tasks).collect());
+
+        // `tasks.web`: the ready tasks of a service.
+        if let Some(service_name) = name.strip_prefix("tasks.")
+            && let Some(services) = self.find_services(service_name, &is_visible)
+        {
+            return Some(services.into_iter().flat_map(NamedService::ready_tasks).collect());
         }
-        let targets = self.hosts.get(name).into_iter().flatten().filter_map(|(service, task)| {
-            let service = self.members.get(service).filter(|service| is_in_stack(service))?;
-            let task = service.tasks.get(task)?;
+
+        // The host name or an alias of a task.
+        let hosts = self.find_hosts(name, &is_visible);
+        if !hosts.is_empty() {
+            return Some(prefer_ready(hosts));
+        }
+
+        // `web.2` or `web-2`: the task in a slot. An empty slot gives an empty result instead of `None`, so
+        // that such queries are not forwarded to external name servers.
+        let (service_name, slot) = name.rsplit_once(['.', '-'])?;
+        let slot: u32 = slot.parse().ok()?;
+        let services = match self.find_services(service_name, &is_visible) {
+            Some(services) => services,
+            // `shop-web-2`, the name of a container in Docker Compose. It works only within the stack `shop`.
+            None => {
+                let without_stack = service_name.strip_prefix(&stack?.to_lowercase())?.strip_prefix('-')?;
+                self.find_services(without_stack, &is_visible)?
+            }
+        };
+        Some(prefer_ready(services.into_iter().flat_map(|service| service.tasks_in_slot(slot)).collect()))
+    }
+
+    /// Returns the visible services with this name or alias, or `None` if there are none.
+    fn find_services(
+        &self,
+        name: &str,
+        is_visible: &dyn Fn(&NamedService) -> bool,
+    ) -> Option<Vec<&NamedService>> {
+        let named = self.services.get(name)?.iter().filter_map(|id| self.members.get(id));
+        let services: Vec<&NamedService> = named.filter(|service| is_visible(service)).collect();
+        if services.is_empty() { None } else { Some(services) }
+    }
+
+    /// Returns the tasks of visible services that have this host name or alias.
+    fn find_hosts(&self, name: &str, is_visible: &dyn Fn(&NamedService) -> bool) -> Vec<NameTarget<'_>> {
+        let targets = self.hosts.get(name).into_iter().flatten().filter_map(|(service_id, task_id)| {
+            let service = self.members.get(service_id).filter(|service| is_visible(service))?;
+            let task = service.tasks.get(task_id)?;
             Some(NameTarget { addresses: &task.addresses, name: None, is_ready: task.is_ready, service })
         });
-        let targets: Vec<NameTarget<'_>> = targets.collect();
-        if !targets.is_empty() {
-            return Some(prefer_ready(targets));
-        }
-        let (service, slot) = name.rsplit_once(['.', '-'])?;
-        let slot: u32 = slot.parse().ok()?;
-        let services = services(service).or_else(|| {
-            // The name of a container in Docker Compose.
-            services(service.strip_prefix(&stack?.to_lowercase())?.strip_prefix('-')?)
-        })?;
-        Some(prefer_ready(services.into_iter().flat_map(|service| service.tasks_in_slot(slot)).collect()))
+        targets.collect()
     }
 }
 
-/// Leaves out tasks that are still starting, if there are others. During an update, a slot can have one of
-/// each.
+/// Leaves out the tasks that are still starting, unless no task is ready. During a rollout, a slot can have
+/// both a ready and a starting task.
 fn prefer_ready(mut targets: Vec<NameTarget<'_>>) -> Vec<NameTarget<'_>> {
     if targets.iter().any(|target| target.is_ready) {
         targets.retain(|target| target.is_ready);
@@ -327,7 +365,7 @@ fn prefer_ready(mut targets: Vec<NameTarget<'_>>) -> Vec<NameTarget<'_>> {
 impl NamedService {
     /// Returns whether containers of other stacks can find the service by `name`. A preview has the same
     /// service names and aliases as its main stack, and must not receive the clients of that stack. So other
-    /// stacks find it only by a name that includes the preview's stack.
+    /// stacks find it only by a name that includes the preview's stack: `NAME.STACK` or `STACK_NAME`.
     fn is_known_to_others_as(&self, name: &str) -> bool {
         !self.is_preview
             || name.strip_suffix(&self.stack).is_some_and(|rest| rest.ends_with('.'))
@@ -337,12 +375,12 @@ impl NamedService {
     /// Returns what the service's own name resolves to: its virtual IPs, or else its ready tasks.
     fn targets(&self) -> Vec<NameTarget<'_>> {
         match self.addresses.as_slice() {
-            [] => self.tasks().collect(),
+            [] => self.ready_tasks().collect(),
             addresses => vec![NameTarget { addresses, name: None, is_ready: true, service: self }],
         }
     }
 
-    fn tasks(&self) -> impl Iterator<Item = NameTarget<'_>> {
+    fn ready_tasks(&self) -> impl Iterator<Item = NameTarget<'_>> {
         self.tasks.values().filter(|task| task.is_ready).map(|task| NameTarget {
             addresses: &task.addresses,
             name: Some(&task.name),

@@ -101,6 +101,7 @@ impl DnsQuery {
         message.answers = answer.answers;
         message.authorities = answer.authorities;
         message.additionals = answer.additionals;
+        // A response may have an EDNS record (RFC 6891) only if the query had one.
         if self.max_datagram.is_some() {
             let mut edns = Edns::new();
             edns.set_max_payload(MAX_DATAGRAM);

@@ -1,4 +1,5 @@
-//! DNS server process. The agent starts it, and it keeps answering from the latest data when the agent stops.
+//! DNS server process. The agent starts it, and sends it updates of the cluster's names (`DnsData`) through a
+//! Unix socket, the *control socket*. When the agent stops, the process keeps answering from the last update.
 //!
 //! Each agent process starts a server of its own version, which takes over from the previous server without
 //! losing a query:
@@ -60,7 +61,8 @@ pub fn run_dns_server(args: &DnsServerArgs) -> Result<()> {
     let null = open_null()?;
     // The agent includes this error in its own message, so all causes are joined into one line.
     let (listener, process) = bind_sockets(args).map_err(|error| anyhow!("{error:#}"))?;
-    // The agent reads the log. Lines are dropped if it is too slow or has stopped.
+    // The agent reads this process's log from stderr. Writes must not block if the agent is too slow or has
+    // stopped, so such lines are dropped.
     fcntl(io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
     runtime.block_on(handle_requests(listener, process, &null))
@@ -72,8 +74,8 @@ async fn handle_requests(listener: UnixListener, process: Arc<DnsProcess>, null:
     // From now on, the agent reads only the error output. `null` replaces the input and the output.
     report_ready_keeping_stderr(null)?;
     loop {
-        // Queries may have taken all file descriptors. The process continues, because containers need its
-        // answers.
+        // Accepting can fail because queries have taken all file descriptors. The process continues, because
+        // containers need its answers.
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ERROR_DELAY).await;
             continue;
@@ -87,8 +89,8 @@ async fn handle_requests(listener: UnixListener, process: Arc<DnsProcess>, null:
     }
 }
 
-/// Opens the socket for requests, and the sockets for queries, which a previous process hands over if there
-/// is one. Then drops all privileges.
+/// Opens the control socket, and the sockets for queries, which a previous process hands over if there is
+/// one. Then drops all privileges.
 fn bind_sockets(args: &DnsServerArgs) -> Result<(UnixListener, Arc<DnsProcess>)> {
     let DnsServerArgs { directory, address, upstream } = args;
     let predecessors =
@@ -168,6 +170,7 @@ impl DnsProcess {
             match serde_json::from_str(&line)? {
                 Request::Update(update) => {
                     self.update(*update).await?;
+                    // Confirms the update to the agent.
                     stream.write_all(b"true\n").await?;
                 }
                 Request::HandOver => {

@@ -18,8 +18,10 @@ use super::limiter::Limiter;
 use super::message::{self, Answer, DnsQuery, ParsedMessage, Transport};
 use crate::network::view::DnsData;
 
-/// Maximum number of queries that wait for other name servers: in total and per container.
-const MAX_FORWARDED: (usize, usize) = (1024, 128);
+/// Maximum number of queries that wait for other name servers.
+const MAX_FORWARDED: usize = 1024;
+/// Maximum number of such queries of one container.
+const MAX_FORWARDED_PER_CLIENT: usize = 128;
 
 /// TTL in seconds of the CNAME records that connect a short name with the same name in a search domain.
 const ALIAS_TTL: u32 = 0;
@@ -54,7 +56,7 @@ impl Responder {
     pub fn new(node_addresses: Vec<IpAddr>, data: watch::Receiver<Arc<DnsData>>, upstream: PathBuf) -> Self {
         let index = RwLock::new(NameIndex::new(data.borrow().clone()));
         let forwarder = Forwarder::new(upstream, node_addresses.clone());
-        let limiter = Limiter::new(MAX_FORWARDED.0, MAX_FORWARDED.1);
+        let limiter = Limiter::new(MAX_FORWARDED, MAX_FORWARDED_PER_CLIENT);
         Responder { node_addresses, data, index, forwarder, limiter }
     }
 
@@ -93,12 +95,13 @@ impl Responder {
     }
 
     /// Forwards a query. A name without a dot is first searched in `domains`, which are the container's
-    /// search domains.
+    /// search domains. If it is found there, the answer starts with a CNAME record from the short to the full
+    /// name.
     ///
-    /// Containers have the option `ndots:0`, so that names of services are never sent outside. With this
-    /// option, musl (the C library of Alpine) does not search any name in these domains. Other programs, such
-    /// as BusyBox's `nslookup`, ignore the option and append a domain to every short name;
-    /// [`Self::answer_without_domain`] handles these.
+    /// The server searches on behalf of the container. Containers have the option `ndots:0`, so that names of
+    /// services are never sent outside, and with this option, musl (the C library of Alpine) ignores the
+    /// search domains. Other programs, such as BusyBox's `nslookup`, ignore the option and append a domain to
+    /// every short name; [`Self::answer_without_domain`] handles these.
     async fn search(&self, query: &Query, servers: Option<&[IpAddr]>, domains: &[String]) -> Answer {
         let is_short = query.name.num_labels() == 1;
         // In Docker, a single dot means no search domains.
@@ -128,14 +131,7 @@ impl Responder {
     /// resolve, and answers from the cluster's data. With the domain `example.com`, a query for
     /// `db.example.com` is answered like a query for `db`.
     fn answer_without_domain(&self, client: IpAddr, query: &Query, domains: &[String]) -> Option<Answer> {
-        let short_name = domains.iter().find_map(|domain| {
-            let domain = Name::from_ascii(domain).ok()?;
-            let is_inside = !domain.is_root() && domain.zone_of(&query.name);
-            let labels = query.name.num_labels().checked_sub(domain.num_labels())?;
-            let mut name = Name::from_labels(query.name.iter().take(usize::from(labels))).ok()?;
-            name.set_fqdn(true);
-            (is_inside && labels > 0).then_some(name)
-        })?;
+        let short_name = domains.iter().find_map(|domain| strip_domain(&query.name, domain))?;
         let mut short_query = query.clone();
         short_query.name = short_name.clone();
         let mut found = answer(&self.current_index(), &self.node_addresses, client, &short_query)?;
@@ -157,6 +153,20 @@ impl Responder {
         index.update(data);
         RwLockWriteGuard::downgrade(index)
     }
+}
+
+/// Returns `name` without the suffix `domain`: `db.` for `db.example.com.` and `example.com`. Returns `None`
+/// if the name is not below the domain, or if the domain is invalid or the root.
+fn strip_domain(name: &Name, domain: &str) -> Option<Name> {
+    let domain = Name::from_ascii(domain).ok()?;
+    let is_inside = !domain.is_root() && domain.zone_of(name);
+    let kept_labels = name.num_labels().checked_sub(domain.num_labels())?;
+    if !is_inside || kept_labels == 0 {
+        return None;
+    }
+    let mut short_name = Name::from_labels(name.iter().take(usize::from(kept_labels))).ok()?;
+    short_name.set_fqdn(true);
+    Some(short_name)
 }
 
 /// Shuffles the records. Most programs use the first address, so this spreads their connections over all

@@ -18,8 +18,10 @@ use super::responder::{Reply, Responder};
 
 /// Maximum size of a query over UDP in bytes. The server announces a lower limit to its clients.
 const MAX_QUERY_SIZE: usize = 4096;
-/// Maximum number of simultaneous connections: in total and per container.
-const MAX_CONNECTIONS: (usize, usize) = (512, 32);
+/// Maximum number of simultaneous connections.
+const MAX_CONNECTIONS: usize = 512;
+/// Maximum number of simultaneous connections of one container.
+const MAX_CONNECTIONS_PER_CLIENT: usize = 32;
 /// Timeout for each step on a connection: receiving the length of a query, receiving the query, and sending
 /// the response. So a connection is also closed if the client sends no query for this time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +42,7 @@ pub(crate) async fn serve_udp(
     let mut forwarded = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_SIZE];
     loop {
+        // Removes the finished queries from the set, which would otherwise grow forever.
         while forwarded.try_join_next().is_some() {}
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
@@ -67,6 +70,7 @@ pub(crate) async fn serve_udp(
             Reply::None => {}
         }
     }
+    // After the shutdown, the queries that were already accepted are still answered.
     while forwarded.join_next().await.is_some() {}
 }
 
@@ -85,7 +89,7 @@ pub(crate) async fn serve_tcp(
     responder: Arc<Responder>,
     mut shutdown: watch::Receiver<bool>,
 ) {
-    let limiter = Limiter::new(MAX_CONNECTIONS.0, MAX_CONNECTIONS.1);
+    let limiter = Limiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT);
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}

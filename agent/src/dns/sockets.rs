@@ -29,7 +29,7 @@ impl ServerSockets {
     /// Binds the sockets. They share the port with the sockets of a previous server.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let udp = bind_socket(address, SockType::Datagram)?;
-        // Without privileges, the buffer has its default size.
+        // This fails without privileges. The buffer then keeps its default size.
         let _ = setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_SIZE);
         let tcp = bind_socket(address, SockType::Stream)?;
         listen(&tcp, Backlog::new(MAX_PENDING_CONNECTIONS)?)?;

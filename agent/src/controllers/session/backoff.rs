@@ -32,7 +32,11 @@ impl Backoff {
         *self = Backoff::default();
     }
 
-    /// Returns the delay before the next session.
+    /// Returns the delay before the next session, given the error with which the last one ended:
+    ///
+    /// * no delay for the first few redirects to the leader;
+    /// * a long, constant delay if the cluster has removed the node or does not know it;
+    /// * otherwise an exponential backoff, which is slower if another session uses the node's identity.
     pub fn next_delay(&mut self, end: &SessionError) -> Duration {
         if let SessionError::Redirected(_) = end
             && self.redirects < MAX_FAST_REDIRECTS
@@ -49,6 +53,7 @@ impl Backoff {
             }
             _ => (FIRST_DELAY, MAX_DELAY),
         };
+        // The longest delay is reached well within 16 steps. When the steps are used up, it stays.
         let delays =
             ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).with_max_times(16);
         let delay = delays.build().nth(self.failures).unwrap_or(longest);

@@ -5,12 +5,15 @@ use std::collections::HashSet;
 
 use wharf_proto::v1::NetworkNews;
 
-/// Number of tasks at which an update is full. The limit bounds the cost of `add`, which scans all tasks of
-/// the update.
+/// Number of tasks from which nothing more is merged into an update. The limit bounds the cost of `add`,
+/// which scans all tasks of the update.
 const MAX_TASKS: usize = 1000;
 
-/// Returns whether `next` can be merged into `first`. It can if it changes nothing but tasks, because the
-/// order of such changes does not matter.
+/// Returns whether `next` can be merged into `first`. That requires all of the following:
+///
+/// * `next` changes nothing but tasks, because the order of such changes does not matter;
+/// * `first` is a difference, and not the complete state (`full`);
+/// * `first` has fewer than `MAX_TASKS` tasks.
 pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
     let NetworkNews {
         sequence: _,
@@ -24,6 +27,7 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
         gone_services,
         relay_partners,
         peer_changes,
+        // The caller unpacks these compressed lists before it calls `add`.
         packed: _,
     } = next;
     let other_changes =
@@ -35,6 +39,7 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
 
 /// Changes `first`, so that it has the effect of both updates.
 pub(super) fn add(first: &mut NetworkNews, next: NetworkNews) {
+    // If both updates mention a task, the entry of the later update replaces that of the earlier one.
     let present = next.tasks.iter().chain(&next.starting_tasks).map(|task| &task.id);
     let replaced: HashSet<&String> = present.chain(&next.gone_tasks).collect();
     first.tasks.retain(|task| !replaced.contains(&task.id));

@@ -19,7 +19,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
     AgentMessage, DirectoryConflicts, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus,
-    StringList, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, agent_message,
+    RemoveVolumes, StringList, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, agent_message,
     controller_message,
 };
 
@@ -30,8 +30,8 @@ use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
-/// Smallest number of heartbeats between two messages with measurements. Heartbeats become rarer in large
-/// clusters.
+/// Smallest number of heartbeats between two messages with usage measurements. Heartbeats become rarer in
+/// large clusters, so these messages do, too.
 const HEARTBEATS_PER_USAGE: u32 = 4;
 
 /// Distinguishes this process from another agent with the same identity.
@@ -51,15 +51,15 @@ struct ConnectedSession<'a> {
     /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the
     /// current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
-    /// Conflicts in the directories of projects. Marked as changed if the controller does not have the
-    /// current ones.
+    /// Files that both a project (the files uploaded with a stack) and a container have changed. Marked as
+    /// changed if the controller does not have the current list.
     conflicts: watch::Receiver<Conflicts>,
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,
     to_controller: mpsc::Sender<AgentMessage>,
-    /// Set once the controller has told the node in this session which part it has in holding the floating
-    /// address, an IP address that fails over between nodes.
-    has_floating_part: bool,
+    /// Set once the controller has sent, in this session, the node's role in holding the floating address, an
+    /// IP address that fails over between nodes.
+    has_floating_role: bool,
     /// Services whose load the leader wants to know.
     load_query: watch::Sender<wharf_proto::v1::LoadQuery>,
 }
@@ -83,6 +83,7 @@ impl Session {
             held: (generation != Generation::default()).then_some(generation),
             process: PROCESS_ID.clone(),
             volumes: Some(build_volumes_held(&volumes.borrow_and_update())),
+            // This agent understands two compact forms of network updates that older agents do not.
             takes_peer_changes: true,
             takes_packed_lists: true,
         };
@@ -108,6 +109,7 @@ impl Session {
         conflicts.mark_changed();
         let proxy_status = match &self.proxy {
             Some(proxy) => exchange.keep_alive_during(proxy.begin_session()).await,
+            // Without a proxy, use a channel that has no sender, and so never reports a change.
             None => watch::channel(None).1,
         };
         // These futures run alongside the message loop, and end with the session.
@@ -119,6 +121,7 @@ impl Session {
             load_queries,
             exchange.to_controller.clone(),
         );
+        // Nodes can pull images from each other. For that, the node tells the leader which images it offers.
         let neighbours = self.worker.images().neighbours();
         let image_offers = OptionFuture::from(
             neighbours.map(|neighbours| neighbours.follow_session(channel, exchange.to_controller.clone())),
@@ -133,7 +136,7 @@ impl Session {
             conflicts,
             proxy_status,
             to_controller: exchange.to_controller.clone(),
-            has_floating_part: false,
+            has_floating_role: false,
             load_query,
         };
         tokio::select! {
@@ -169,12 +172,12 @@ impl ConnectedSession<'_> {
         let mut next_usage = Instant::now();
         loop {
             tokio::select! {
-                due = exchange.wait() => {
-                    let mut message = exchange.handle(due?).await?;
+                event = exchange.wait() => {
+                    let mut message = exchange.handle(event?).await?;
                     if let Some(controller_message::Message::NetworkNews(update)) = &mut message {
                         exchange.coalesce_network_updates(update);
                     }
-                    if message.is_some() {
+                    if let Some(message) = message {
                         exchange.keep_alive_during(self.apply_message(message)).await?;
                     }
                 }
@@ -213,6 +216,8 @@ impl ConnectedSession<'_> {
                         send(&self.to_controller, agent_message::Message::RecentUsage(usage)).await?;
                     }
                 }
+                // The names of which this node has measurements or logs, so that the leader knows whom to
+                // ask.
                 Ok(()) = history.names.changed() => {
                     let names = history.names.borrow_and_update().clone();
                     if let Some(names) = names {
@@ -220,7 +225,7 @@ impl ConnectedSession<'_> {
                     }
                 }
                 _ = volumes_interval.tick() => {
-                    // The volumes are listed in a task of its own, as the disk may be slow.
+                    // The volumes are listed in a separate Tokio task, because the disk may be slow.
                     let worker = self.session.worker.clone();
                     drop(tokio::spawn(async move { worker.refresh_volumes().await }));
                 }
@@ -243,19 +248,33 @@ impl ConnectedSession<'_> {
         });
     }
 
+    /// Removes the volumes that the controller requests, and confirms their removal. The volumes of plugins
+    /// are removed and confirmed in the background.
+    async fn remove_volumes(&self, request: RemoveVolumes) -> Result<(), SessionError> {
+        let worker = &self.session.worker;
+        let (plugin_volumes, local_volumes): (Vec<_>, Vec<_>) =
+            request.names.into_iter().partition(|name| worker.is_plugin_volume(name));
+        for name in plugin_volumes {
+            self.start_plugin_removal(name);
+        }
+        let unconditional = local_volumes.into_iter().map(|name| (name, None));
+        // Users can move a volume to another node. The volumes in `brought_by` are removed only if the move
+        // with the given number has copied them to this node.
+        let moved = request.brought_by.into_iter().map(|(name, number)| (name, Some(number)));
+        let names = worker.remove_volumes(unconditional.chain(moved).collect()).await;
+        send(&self.to_controller, agent_message::Message::VolumesRemoved(VolumesRemoved { names })).await
+    }
+
     /// Applies a message of the controller.
-    async fn apply_message(
-        &mut self,
-        message: Option<controller_message::Message>,
-    ) -> Result<(), SessionError> {
+    async fn apply_message(&mut self, message: controller_message::Message) -> Result<(), SessionError> {
         use controller_message::Message;
         let worker = &self.session.worker;
         match message {
-            Some(Message::Full(full)) => {
+            Message::Full(full) => {
                 let generation = full.generation.unwrap_or_default();
-                // No part in the floating address has preceded the full assignment, so the node gives up any
-                // part from an earlier session.
-                if !self.has_floating_part {
+                // If the node has a role for the floating address, the leader sends it before the full
+                // assignment. None has arrived, so the node gives up any role from an earlier session.
+                if !self.has_floating_role {
                     self.session.floating_address.resign().await;
                 }
                 let change = AssignmentChange {
@@ -266,7 +285,7 @@ impl ConnectedSession<'_> {
                 };
                 worker.assign(change).await?;
             }
-            Some(Message::Difference(difference)) => {
+            Message::Difference(difference) => {
                 let generation = difference.generation.unwrap_or_default();
                 // An id that cannot be parsed belongs to no task on this node.
                 let removed = difference.removed.iter().filter_map(|id| id.parse().ok()).collect();
@@ -280,22 +299,23 @@ impl ConnectedSession<'_> {
                     .await?;
             }
             // Controllers cannot connect to agents, so they ask for each stream, such as the logs of a task.
-            Some(Message::OpenStream(open)) => {
+            Message::OpenStream(open) => {
                 self.session.streams.open(self.client.clone(), self.node.clone(), open);
             }
-            Some(Message::Controllers(controllers)) if !controllers.addresses.is_empty() => {
+            Message::Controllers(controllers) if !controllers.addresses.is_empty() => {
                 self.session.dialer.set_addresses(controllers.addresses.clone());
                 if let Err(error) = self.session.store.set_controllers(&controllers.addresses) {
                     tracing::warn!(%error, "cannot store the controllers' addresses");
                 }
             }
-            Some(Message::File(file)) => {
-                // A task that uses the file fails, and a controller sends the file again with the next one.
+            Message::File(file) => {
+                // The session continues after an error: a task that uses the file fails, and the controller
+                // sends the file again with the next task.
                 if let Err(error) = worker.secrets().store(&file) {
                     tracing::warn!(name = file.name, %error, "cannot store a secret or config");
                 }
             }
-            Some(Message::NetworkNews(update)) => {
+            Message::NetworkNews(update) => {
                 let sequence = update.sequence;
                 let result = worker.apply_network_update(update).await;
                 if let Some(proxy) = &self.session.proxy {
@@ -307,51 +327,39 @@ impl ConnectedSession<'_> {
                         send(&self.to_controller, agent_message::Message::NetworkNewsFollowed(followed))
                             .await?;
                     }
-                    // The agent's router, which configures the node's networks, retries by itself.
-                    // Controllers wait for the confirmation for a limited time only.
+                    // The update stays unconfirmed, and the session continues: the agent's router, which
+                    // configures the node's networks, retries by itself, and controllers wait for a
+                    // confirmation only for a limited time.
                     Err(error) => {
                         tracing::error!(%error, "cannot apply the networks that the cluster wants on this node");
                     }
                 }
             }
             // No node opens new connections to these tasks any more, so they may be stopped.
-            Some(Message::TasksReleased(released)) => {
+            Message::TasksReleased(released) => {
                 worker.mark_released(released.tasks.iter().filter_map(|id| id.parse().ok()));
             }
-            Some(Message::LoadQuery(query)) => drop(self.load_query.send_replace(query)),
-            Some(Message::ProxyNews(update)) => {
+            Message::LoadQuery(query) => drop(self.load_query.send_replace(query)),
+            Message::ProxyNews(update) => {
                 if let Some(proxy) = &self.session.proxy {
                     proxy.apply_update(update).await;
                 }
             }
-            Some(Message::FloatingAddress(part)) => {
-                self.has_floating_part = true;
+            Message::FloatingAddress(part) => {
+                self.has_floating_role = true;
                 self.session.floating_address.assign(&part).await;
             }
-            Some(Message::Registries(registries)) => worker.registries().update(registries),
-            Some(Message::RemoveVolumes(remove)) => {
-                // Users can move a volume to another node. The volumes in `brought_by` are removed only if
-                // the move with the given number has copied them to this node.
-                let (plugin_volumes, local_volumes): (Vec<_>, Vec<_>) =
-                    remove.names.into_iter().partition(|name| worker.is_plugin_volume(name));
-                plugin_volumes.into_iter().for_each(|name| self.start_plugin_removal(name));
-                let unconditional = local_volumes.into_iter().map(|name| (name, None));
-                let moved = remove.brought_by.into_iter().map(|(name, number)| (name, Some(number)));
-                let names = worker.remove_volumes(unconditional.chain(moved).collect()).await;
-                let removed = agent_message::Message::VolumesRemoved(VolumesRemoved { names });
-                send(&self.to_controller, removed).await?;
-            }
-            Some(Message::HeartbeatTaken(taken)) => worker.set_releases_tasks(taken.releases_tasks),
+            Message::Registries(registries) => worker.registries().update(registries),
+            Message::RemoveVolumes(request) => self.remove_volumes(request).await?,
+            // The flag says whether the controllers ask each task to stop when this machine shuts down.
+            Message::HeartbeatTaken(taken) => worker.set_releases_tasks(taken.releases_tasks),
             // An empty list of controllers is ignored. `Exchange::handle` has already processed the other
             // messages.
-            Some(
-                Message::Controllers(_)
-                | Message::Pace(_)
-                | Message::ReportsTaken(_)
-                | Message::Redirect(_)
-                | Message::Welcome(_),
-            )
-            | None => {}
+            Message::Controllers(_)
+            | Message::Pace(_)
+            | Message::ReportsTaken(_)
+            | Message::Redirect(_)
+            | Message::Welcome(_) => {}
         }
         Ok(())
     }

@@ -52,8 +52,8 @@ pub struct Exchange<'a> {
     /// Queue of the messages to the controller.
     pub to_controller: mpsc::Sender<AgentMessage>,
     inbound: Streaming<ControllerMessage>,
-    /// Result of an earlier poll of `inbound`, not handled yet.
-    received: Option<Result<Option<ControllerMessage>, Status>>,
+    /// Result of a poll of `inbound` that `coalesce_network_updates` has read ahead. `wait` returns it first.
+    read_ahead: Option<Result<Option<ControllerMessage>, Status>>,
     reports: &'a Reports,
     /// Last change of the assignment that was accepted.
     position: Position,
@@ -103,6 +103,7 @@ impl<'a> Exchange<'a> {
         reports: &'a Reports,
     ) -> Result<Self, SessionError> {
         let (to_controller, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
+        // The generation of the assignment that the agent already has. It fences off leaders of older terms.
         let held = hello.held.unwrap_or_default();
         send(&to_controller, agent_message::Message::Hello(hello)).await?;
         let timed_out = || SessionError::Failed {
@@ -124,7 +125,7 @@ impl<'a> Exchange<'a> {
             seen_address: seen.and_then(|address| address.to_str().ok()?.parse().ok()),
             to_controller,
             inbound,
-            received: None,
+            read_ahead: None,
             reports,
             position,
             last_received: Instant::now(),
@@ -145,7 +146,7 @@ impl<'a> Exchange<'a> {
     pub async fn wait(&mut self) -> Result<SessionEvent, SessionError> {
         let timeout = self.heartbeats.timeout;
         let receive = async {
-            match self.received.take() {
+            match self.read_ahead.take() {
                 Some(received) => received,
                 None => self.inbound.message().await,
             }
@@ -167,8 +168,9 @@ impl<'a> Exchange<'a> {
         let outgoing = match event {
             SessionEvent::Received(received) => {
                 self.last_received = Instant::now();
-                // An empty message may be one that only newer versions know.
-                return received.message.map(|message| self.accept(message)).transpose();
+                // A kind of message that only newer versions know is decoded as `None`, and is ignored.
+                let Some(message) = received.message else { return Ok(None) };
+                return self.accept(message).map(Some);
             }
             SessionEvent::Reports(reports) => {
                 self.last_report_sequence += 1;
@@ -177,13 +179,14 @@ impl<'a> Exchange<'a> {
             }
             SessionEvent::Heartbeat => self.heartbeats.message(&self.position),
         };
-        send(&self.to_controller, outgoing).await.map(|()| None)
+        send(&self.to_controller, outgoing).await?;
+        Ok(None)
     }
 
     /// Merges the network updates that are already queued behind `first` into it. The first message that
     /// cannot be merged is kept for the next `wait`.
     pub(super) fn coalesce_network_updates(&mut self, first: &mut NetworkNews) {
-        while self.received.is_none() {
+        while self.read_ahead.is_none() {
             match self.inbound.message().now_or_never() {
                 Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(mut next)) })))
                     if coalesce::can_add(first, &next) =>
@@ -191,11 +194,11 @@ impl<'a> Exchange<'a> {
                     match unpack(&mut next) {
                         Ok(()) => coalesce::add(first, next),
                         // The next call of `wait` ends the session.
-                        Err(error) => self.received = Some(Err(Status::data_loss(error.to_string()))),
+                        Err(error) => self.read_ahead = Some(Err(Status::data_loss(error.to_string()))),
                     }
                 }
                 None => return,
-                other => self.received = other,
+                other => self.read_ahead = other,
             }
         }
     }
@@ -222,8 +225,8 @@ impl<'a> Exchange<'a> {
         Ok(message)
     }
 
-    /// Runs `work` while heartbeats continue for a limited time, so that a node with a slow disk stays
-    /// connected. A node whose disk hangs is declared down.
+    /// Runs `work`, and meanwhile sends heartbeats, so that a node with a slow disk stays connected. The
+    /// heartbeats stop after `MAX_BUSY_TIME`, so that the leader declares a node down whose disk hangs.
     pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let busy_until = Instant::now() + MAX_BUSY_TIME;
@@ -231,12 +234,14 @@ impl<'a> Exchange<'a> {
             tokio::select! {
                 biased;
                 done = &mut work => {
-                    // No message could be received meanwhile.
+                    // No message was read meanwhile, so this time must not count as silence of the
+                    // controller.
                     self.last_received = Instant::now();
                     return done;
                 }
                 () = self.heartbeats.tick(), if Instant::now() < busy_until => {
-                    // Sending fails if the queue is full. It then already contains a heartbeat like this.
+                    // The heartbeat is dropped if the queue is full, so that `work` is never blocked by the
+                    // queue.
                     let message = Some(self.heartbeats.message(&self.position));
                     let _ = self.to_controller.try_send(AgentMessage { message });
                 }

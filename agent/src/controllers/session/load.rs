@@ -27,17 +27,26 @@ const WINDOW: usize = 2;
 /// Shortest time between two reports that are triggered by wakes.
 const WAKE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Counters at one moment.
+/// A reading: the counters at one moment.
 #[derive(Debug)]
 struct LoadCounters {
     at: Instant,
-    /// CPU time in nanoseconds and bytes of memory, by the task's id.
-    tasks: BTreeMap<u64, (u64, u64)>,
+    /// Usage by the task's id.
+    tasks: BTreeMap<u64, TaskUsage>,
     /// Requests by the service's id; `None` if no proxy has counted them.
     demand: Option<BTreeMap<u64, Demand>>,
 }
 
-/// Runs for as long as the session.
+/// Resource usage of one task.
+#[derive(Debug)]
+struct TaskUsage {
+    /// CPU time since the task's start, in nanoseconds.
+    cpu_nanos: u64,
+    /// Memory in bytes.
+    memory: u64,
+}
+
+/// Sends load reports for the services of the latest query. Runs for as long as the session.
 pub(super) async fn report_load(
     worker: &Worker,
     proxy: Option<&Proxy>,
@@ -45,8 +54,9 @@ pub(super) async fn report_load(
     to_controller: mpsc::Sender<AgentMessage>,
 ) -> Infallible {
     let mut query = LoadQuery::default();
+    // The last `WINDOW` periodic readings, oldest first.
     let mut readings = VecDeque::new();
-    let mut last: Option<LoadReport> = None;
+    let mut last_sent: Option<LoadReport> = None;
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -60,8 +70,10 @@ pub(super) async fn report_load(
             }
             _ = ticks.tick(), if is_asked => false,
             Some(()) = OptionFuture::from(proxy.map(Proxy::wait_for_wake)), if is_asked => true,
+            // Nothing is asked, and no new query can arrive: the session is ending, and drops this future.
             else => return pending().await,
         };
+        // After a wake, a request waits for the report. Containers take long to read, so they are skipped.
         let tasks = if is_wake { BTreeMap::new() } else { read_tasks(worker, &query.measured).await };
         let at = Instant::now();
         let demand = match proxy {
@@ -73,16 +85,18 @@ pub(super) async fn report_load(
         let reading = LoadCounters { at, tasks, demand };
         let mut report = create_report(&readings, &reading, &query.counted);
         if is_wake {
-            // A request waits for this report, and containers take long to read, so the last measurements are
-            // repeated.
-            report.tasks = last.as_ref().map(|last| last.tasks.clone()).unwrap_or_default();
+            // The containers were not read, so the last measurements are repeated.
+            report.tasks = last_sent.as_ref().map(|last| last.tasks.clone()).unwrap_or_default();
         } else {
             readings.push_back(reading);
-            readings.drain(..readings.len().saturating_sub(WINDOW));
+            if readings.len() > WINDOW {
+                readings.pop_front();
+            }
         }
-        let is_empty = report.tasks.is_empty() && report.services.is_empty();
-        if !is_empty || last.as_ref() != Some(&report) {
-            last = Some(report.clone());
+        // A report with entries is always sent, but an empty one is not repeated.
+        let has_entries = !report.tasks.is_empty() || !report.services.is_empty();
+        if has_entries || last_sent.as_ref() != Some(&report) {
+            last_sent = Some(report.clone());
             // This fails only if the session has ended.
             let _ = to_controller
                 .send(AgentMessage { message: Some(agent_message::Message::LoadReport(report)) })
@@ -95,49 +109,77 @@ pub(super) async fn report_load(
 }
 
 /// Returns the CPU time and the memory of each running task of these services, by the task's id.
-async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u64)> {
+async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, TaskUsage> {
     let runtime = worker.runtime();
     let mut tasks = BTreeMap::new();
     for task in worker.assignments() {
-        // The call fails for a container that does not run.
+        // `stats` fails for a container that does not run, so such tasks are left out.
         if task.service_id.parse::<ServiceId>().is_ok_and(|id| services.contains(&id.0))
             && let Ok(stats) = runtime.stats(&task.id.to_string()).await
         {
             // The page cache is not counted as load, because more replicas would not make it smaller.
-            tasks.insert(task.id.0, (stats.cpu_nanos, stats.memory.saturating_sub(stats.active_page_cache)));
+            let memory = stats.memory.saturating_sub(stats.active_page_cache);
+            tasks.insert(task.id.0, TaskUsage { cpu_nanos: stats.cpu_nanos, memory });
         }
     }
     tasks
 }
 
-/// Returns the load between the `earlier` readings, oldest first, and `now`. A task needs two readings.
+/// Returns the load between the `earlier` readings, oldest first, and `now`. `counted` has the ids of the
+/// services whose requests are reported.
 fn create_report(earlier: &VecDeque<LoadCounters>, now: &LoadCounters, counted: &[u64]) -> LoadReport {
+    LoadReport {
+        tasks: compute_task_loads(earlier, now),
+        services: compute_traffic(earlier, now, counted),
+        counts_requests: now.demand.is_some(),
+    }
+}
+
+/// Returns the CPU rate and the memory of each task. The rate is measured since the oldest reading that has
+/// the task, so a task without an earlier reading is left out.
+fn compute_task_loads(earlier: &VecDeque<LoadCounters>, now: &LoadCounters) -> Vec<TaskLoad> {
+    let mut loads = Vec::new();
+    for (id, usage) in &now.tasks {
+        let oldest = earlier.iter().find_map(|reading| Some((reading.at, reading.tasks.get(id)?)));
+        let Some((since, old_usage)) = oldest else { continue };
+        let nano_cpus = compute_rate(old_usage.cpu_nanos, usage.cpu_nanos, now.at - since) as u64;
+        loads.push(TaskLoad { task: *id, nano_cpus, memory: usage.memory });
+    }
+    loads
+}
+
+/// Returns the request rate and the open requests of the `counted` services. The rate is measured since the
+/// oldest reading with counters of the proxy, and is 0 if there is none. Idle services are left out.
+fn compute_traffic(
+    earlier: &VecDeque<LoadCounters>,
+    now: &LoadCounters,
+    counted: &[u64],
+) -> Vec<ServiceTraffic> {
+    let Some(demands) = &now.demand else { return Vec::new() };
+    let oldest = earlier.iter().find_map(|reading| Some((reading.at, reading.demand.as_ref()?)));
+    let mut traffic = Vec::new();
+    for id in counted {
+        let Some(demand) = demands.get(id) else { continue };
+        let rate = match oldest {
+            Some((since, old_demands)) => {
+                let old_requests = old_demands.get(id).map_or(0, |old_demand| old_demand.requests);
+                compute_rate(old_requests, demand.requests, now.at - since)
+            }
+            None => 0.0,
+        };
+        let milli_requests = (rate * 1000.0).ceil() as u64;
+        if milli_requests > 0 || demand.open > 0 {
+            traffic.push(ServiceTraffic { service: *id, milli_requests, open: demand.open });
+        }
+    }
+    traffic
+}
+
+/// Returns the growth per second of a counter. A counter that was reset by a restart has the rate 0.
+fn compute_rate(old_count: u64, new_count: u64, elapsed: Duration) -> f64 {
     // The elapsed time counts as at least one interval. Otherwise, a single request right after the first
     // reading would yield a high rate.
-    let compute_rate =
-        |growth: u64, since: &LoadCounters| growth as f64 / (now.at - since.at).max(INTERVAL).as_secs_f64();
-    let tasks = now.tasks.iter().filter_map(|(id, (cpu, memory))| {
-        let (since, before) = earlier.iter().find_map(|reading| Some((reading, reading.tasks.get(id)?.0)))?;
-        Some(TaskLoad {
-            task: *id,
-            nano_cpus: compute_rate(cpu.saturating_sub(before), since) as u64,
-            memory: *memory,
-        })
-    });
-    let first = earlier.iter().find_map(|reading| Some((reading, reading.demand.as_ref()?)));
-    let services = counted.iter().filter_map(|id| {
-        let demand = now.demand.as_ref()?.get(id)?;
-        let rate = first.map_or(0.0, |(since, before)| {
-            compute_rate(
-                demand.requests.saturating_sub(before.get(id).map_or(0, |before| before.requests)),
-                since,
-            )
-        });
-        let traffic =
-            ServiceTraffic { service: *id, milli_requests: (rate * 1000.0).ceil() as u64, open: demand.open };
-        (traffic.milli_requests > 0 || traffic.open > 0).then_some(traffic)
-    });
-    LoadReport { tasks: tasks.collect(), services: services.collect(), counts_requests: now.demand.is_some() }
+    new_count.saturating_sub(old_count) as f64 / elapsed.max(INTERVAL).as_secs_f64()
 }
 
 #[cfg(test)]
@@ -149,7 +191,7 @@ mod tests {
         let start = Instant::now();
         let read = |millis, cpu, requests, open| LoadCounters {
             at: start + Duration::from_millis(millis),
-            tasks: [(7, (cpu, 100))].into(),
+            tasks: [(7, TaskUsage { cpu_nanos: cpu, memory: 100 })].into(),
             demand: Some([(1, Demand { requests, open }), (2, Demand { requests, open })].into()),
         };
         let report = |earlier: Vec<LoadCounters>, now: LoadCounters| {

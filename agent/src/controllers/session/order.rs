@@ -35,8 +35,10 @@ impl Position {
     /// If it belongs to another session, or is not newer than the last change.
     pub fn accept_full(&mut self, generation: Option<Generation>) -> Result<Generation, SessionError> {
         let generation = self.check_session(generation)?;
-        if self.sequence.is_some_and(|sequence| generation.sequence <= sequence) {
-            return Err(SessionError::Gap(self.sequence.unwrap_or_default()));
+        if let Some(last) = self.sequence
+            && generation.sequence <= last
+        {
+            return Err(SessionError::Gap(last));
         }
         self.sequence = Some(generation.sequence);
         Ok(generation)
@@ -57,6 +59,7 @@ impl Position {
         }
     }
 
+    /// Returns the generation if it has the term and the number of this session.
     fn check_session(&self, generation: Option<Generation>) -> Result<Generation, SessionError> {
         let generation = generation.ok_or(SessionError::Protocol("an assignment without a generation"))?;
         if generation.term < self.term {
