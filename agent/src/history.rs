@@ -33,14 +33,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use wharf_cluster::{ids::TaskId, model::TaskState};
 use wharf_proto::history::{HOUR, MINUTE};
-use wharf_proto::v1::{RecentUsage, StoredNames, UsageHistory, UsageQuery};
+use wharf_proto::v1::{NodeUsage, RecentUsage, StoredNames, UsageHistory, UsageQuery};
 
 use crate::proxy::Proxy;
 use crate::spec::anonymous_volumes_dir;
@@ -58,8 +57,8 @@ use summary::Summary;
 /// Interval at which the machine and the proxy are read. Containers cost much more, so they are read once a
 /// minute.
 const RECENT_INTERVAL: Duration = Duration::from_secs(5);
-/// Milliseconds after the start of a minute at which its sample begins. A timer may end a little early by the
-/// machine's clock.
+/// Milliseconds after the start of a minute at which its sample begins. By the machine's clock, a timer may
+/// fire a little early, and without this margin the sample would then be dated in the previous minute.
 const SAMPLE_DELAY: u64 = 200;
 /// Time for which queries share a reading, so that users cannot keep the agent busy.
 const READING_LIFETIME: Duration = Duration::from_secs(2);
@@ -144,15 +143,18 @@ impl History {
         reading
     }
 
-    /// Stores a sample at the start of every minute. Never returns.
+    /// Takes the first reading and loads the names from the archive. Then stores a sample at the start of
+    /// every minute. Never returns.
     async fn store_samples(self: Arc<Self>) {
         let first = CounterSnapshot { is_first: true, ..self.take_reading().await };
         *self.minute.lock().await = Some(CurrentMinute::new(first));
         let archive = self.archive.clone();
         let names = spawn_blocking(move || {
-            // If this fails, so does the next sample, which reports it.
+            // Catches up on downsampling. An error is ignored, because storing the next sample then fails
+            // too, and logs it.
             let _ = archive.compact(now_millis());
             let mut names = MeasuredNames::default();
+            // With the step `HOUR`, the coarsest resolution is used, which has the fewest samples.
             archive.read(HOUR, 0..u64::MAX, &mut |sample| names.add(&sample));
             names
         });
@@ -160,9 +162,11 @@ impl History {
         *self.measured_names.lock() = Some(names);
         let mut has_failed = false;
         loop {
+            // The node also keeps the logs of removed tasks. Their limits are enforced at the same interval.
             self.worker.prune_removed_logs().await;
             sleep(Duration::from_millis(MINUTE - now_millis() % MINUTE + SAMPLE_DELAY)).await;
             let result = self.store_sample().await;
+            // Only the first failure in a row is logged.
             if !has_failed && let Err(error) = &result {
                 tracing::warn!(%error, "cannot store measurements, so their history will have a gap");
             }
@@ -170,11 +174,13 @@ impl History {
         }
     }
 
+    /// Ends the sample in progress with a new reading, and writes it to the archive.
     async fn store_sample(&self) -> std::io::Result<()> {
         let mut minute = self.minute.lock().await;
         let Some(current) = minute.as_mut() else { return Ok(()) };
         current.add_reading(self.take_reading().await);
         let mut sample = current.take_sample();
+        // The requests of routes are not part of a reading. `measure_recent` has collected them.
         sample.series.extend(self.recent.lock().take_unsampled());
         if let Some(names) = self.measured_names.lock().as_mut() {
             names.add(&sample);
@@ -185,31 +191,23 @@ impl History {
 
     /// Publishes the recent usage of the machine and the routes at a short interval. Never returns.
     async fn measure_recent(self: Arc<Self>, proxy: Option<Arc<Proxy>>) {
-        // Connect to a proxy that an earlier agent process has started before the first reading. Otherwise,
+        // An earlier agent process may have left a running proxy. Connect to it before the first reading, or
         // all requests that this proxy has ever counted would look new.
-        OptionFuture::from(proxy.as_ref().map(Proxy::update)).await;
+        if let Some(proxy) = &proxy {
+            proxy.update().await;
+        }
         let mut largest_volumes = LargestVolumes::default();
         loop {
-            let counters = OptionFuture::from(proxy.as_deref().map(Proxy::read_counters)).await.flatten();
+            let counters = match &proxy {
+                Some(proxy) => proxy.read_counters().await,
+                None => None,
+            };
             let counted_at = now_millis();
-            let volumes = self.worker.volumes_dir().to_owned();
-            let is_running = |id: &TaskId| {
-                self.worker.status(*id).is_some_and(|status| status.state == TaskState::Running)
-            };
-            let running: Vec<TaskId> =
-                self.worker.assignments().iter().map(|task| task.id).filter(is_running).collect();
-            let read = move || {
-                // If the directory cannot be checked, assume that the task has anonymous volumes.
-                let has_volumes =
-                    |id: TaskId| anonymous_volumes_dir(&volumes, id).try_exists().unwrap_or(true);
-                let own_volumes: BTreeMap<u64, bool> =
-                    running.into_iter().map(|id| (id.0, has_volumes(id))).collect();
-                (read_machine(&volumes), own_volumes)
-            };
-            let (machine, own_volumes) = spawn_blocking(read).await.unwrap_or_default();
+            let (machine, own_volumes) = self.read_machine_and_volumes().await;
             let mut usage =
                 self.recent.lock().measure(Instant::now(), counted_at, &machine, counters.as_ref());
             usage.largest_volumes = largest_volumes.find(&self.worker, &machine).await;
+            // The leader uses this report to decide which tasks it can move to balance the nodes' memory.
             if let Some(report) = &mut usage.balance {
                 report.own_volumes = own_volumes;
             }
@@ -218,12 +216,33 @@ impl History {
         }
     }
 
+    /// Returns the machine's usage, and for the id of each running task whether it has anonymous volumes.
+    async fn read_machine_and_volumes(&self) -> (NodeUsage, BTreeMap<u64, bool>) {
+        let volumes = self.worker.volumes_dir().to_owned();
+        let is_running =
+            |id: &TaskId| self.worker.status(*id).is_some_and(|status| status.state == TaskState::Running);
+        let running: Vec<TaskId> =
+            self.worker.assignments().iter().map(|task| task.id).filter(is_running).collect();
+        let read = move || {
+            // If the directory cannot be checked, assume that the task has anonymous volumes.
+            let has_volumes = |id: TaskId| anonymous_volumes_dir(&volumes, id).try_exists().unwrap_or(true);
+            let own_volumes: BTreeMap<u64, bool> =
+                running.into_iter().map(|id| (id.0, has_volumes(id))).collect();
+            (read_machine(&volumes), own_volumes)
+        };
+        spawn_blocking(read).await.unwrap_or_default()
+    }
+
     /// Publishes the names of which this node has measurements or logs, whenever they change. Never returns.
     async fn publish_names(self: Arc<Self>) {
         loop {
             let names = self.list_names();
             let is_known = names.is_some();
-            self.stored_names.send_if_modified(|last| std::mem::replace(last, names.clone()) != names);
+            self.stored_names.send_if_modified(|published| {
+                let has_changed = *published != names;
+                *published = names;
+                has_changed
+            });
             sleep(NAMES_PAUSE).await;
             if is_known {
                 // The list is rebuilt when the logs of removed tasks change, and otherwise after the timeout.
@@ -232,6 +251,7 @@ impl History {
         }
     }
 
+    /// Returns the names of which this node has data, or `None` until the archive has been read.
     fn list_names(&self) -> Option<StoredNames> {
         let unsampled = self.recent.lock().list_unsampled();
         let mut measured = self.measured_names.lock();
@@ -247,9 +267,13 @@ impl History {
         let summarize = move || {
             let _permit = permit;
             let mut summary = Summary::new(&query);
+            // A sample may have been stored since `current` was taken. The archive is read only up to the
+            // start of `current`, so that this interval is not counted twice.
             let until = current.as_ref().map_or(query.until, |current| current.start);
             archive.read(query.step, query.since..until, &mut |sample| summary.add(&sample));
-            current.iter().for_each(|sample| summary.add(sample));
+            if let Some(current) = &current {
+                summary.add(current);
+            }
             summary.finish()
         };
         spawn_blocking(summarize).await.unwrap_or_default()

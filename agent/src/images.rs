@@ -61,25 +61,27 @@ pub enum ImageError {
 }
 
 impl ImageError {
-    /// Returns whether the registry answered that it has no such image for this node.
+    /// Returns whether the registry's answer is final: it has no such image, denies this node access to it,
+    /// or has an invalid manifest for it.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, ImageError::Pull { cause: PullError::Registry(cause), .. } if cause.denies_image())
     }
 
-    /// Returns whether the registry denied access to the image, which may nevertheless exist.
+    /// Returns whether `is_missing` holds for another reason than "not found", so that the image may exist.
     #[must_use]
     pub fn is_denied(&self) -> bool {
-        self.is_missing()
-            && !matches!(
-                self,
-                ImageError::Pull { cause: PullError::Registry(RegistryError::NotFound { .. }), .. }
-            )
+        let is_not_found = matches!(
+            self,
+            ImageError::Pull { cause: PullError::Registry(RegistryError::NotFound { .. }), .. }
+        );
+        self.is_missing() && !is_not_found
     }
 
     /// Returns whether a disk or a quota was full.
     pub(crate) fn is_disk_full(&self) -> bool {
         use ImageError::{Manage, Prepare, Pull};
+        // Finds the file system error, which each step of a pull wraps in its own error type.
         let cause = match self {
             Pull { cause: PullError::Layer { cause, .. }, .. } => match &**cause {
                 ContentError::Fs(cause) => cause,
@@ -216,6 +218,7 @@ impl NodeImages {
     }
 }
 
+/// Returns the key under which the image store keeps a task's root filesystem, which it calls a snapshot.
 fn build_snapshot_key(task: TaskId) -> SnapshotKey {
     task.to_string().parse().expect("a task's id consists of letters and digits")
 }

@@ -72,8 +72,9 @@ pub(crate) async fn serve(
     serve_frames(worker, builder, request, frames, stream_sender).await;
 }
 
-/// Serves an interaction until it ends or the client disconnects: `frames` or the receiver of `stream_sender`
-/// ends then. The last message to the client is [`Frame::Ended`] or [`Frame::Refusal`].
+/// Serves an interaction until it ends or the client disconnects. `frames` has the client's messages, and
+/// `stream_sender` takes the messages to the client, the last of which is [`Frame::Ended`] or
+/// [`Frame::Refusal`].
 pub async fn serve_frames(
     worker: Arc<Worker>,
     builder: Option<Builder>,
@@ -110,6 +111,7 @@ async fn run(
 ) -> InteractionResult {
     let interaction = request.interaction.unwrap_or_default();
     interact::check_interaction(&interaction).map_err(|error| invalid_request(&error))?;
+    // What the user may do with images. The request of an admin has no limits.
     let limits = Limits(request.limits.as_ref());
     let what = match interaction.what {
         // These interactions are with the node.
@@ -134,15 +136,16 @@ async fn run(
         TaskHandle { worker, task, container_id: task.to_string(), name, owner: &request.owner };
     let exits = worker.subscribe_exits(task);
     let result = interact_with_task(&task_handle, builder, what, client, sender).await;
-    // The container was moved: its copy on this node has ended, but its process continues on another node.
+    // If the container was moved during the interaction, it has ended on this node, but its process continues
+    // on another node. So the client must not get that end as the result.
     if exits.is_some_and(|exits| *exits.borrow() == MOVED_AWAY) {
         return Err(refusal(Code::Unavailable, format!("task {} has left this node", task_handle.name)));
     }
     result
 }
 
-/// Starts an interaction with a task. Its future is on the heap: on the stack, each interaction would need as
-/// much space as the largest one.
+/// Starts an interaction with a task. The future is boxed, because an unboxed one would need as much space as
+/// the largest kind of interaction.
 fn interact_with_task<'a>(
     task: &'a TaskHandle<'a>,
     builder: Option<&'a Builder>,
@@ -150,7 +153,7 @@ fn interact_with_task<'a>(
     client: &'a mut ClientFrames,
     sender: &'a FrameSender,
 ) -> BoxFuture<'a, InteractionResult> {
-    // This future does nothing for the interactions that do not await it.
+    // Only `Diff`, `Commit` and `Export` await this future. For the other interactions, it never runs.
     let layers = layers::Layers::open(task, builder);
     match what {
         Some(What::Attach(options)) => attach::attach(task, options, client, sender).boxed(),

@@ -198,8 +198,8 @@ fn find_task(view: &ClusterView, id: TaskId) -> Option<(&view::TaskEndpoint, boo
     ready.or_else(|| view.starting_tasks.get(&id).map(|task| (task, false)))
 }
 
-/// Returns the name of a network as users know it, without the part that names the node on which it was
-/// created.
+/// Returns the name of a network as users know it. If the network was created at the Docker socket of a node,
+/// its stored name also contains that node, which `local_name` strips.
 fn find_network_name(view: &ClusterView, vni: u32) -> &str {
     let routed = view.networks.get(&vni).map(|network| &network.name);
     let name = routed.or_else(|| view.cni_networks.get(&vni).map(|network| &network.name));

@@ -23,7 +23,8 @@ pub(super) async fn find_task(worker: &Worker, stream: &UnixStream) -> Option<Ta
     let runtime = worker.runtime();
     for task in worker.assignments().iter().filter(|task| task.container.as_ref().is_ok_and(mounts_socket)) {
         if runtime.has_process(&task.id.to_string(), peer.pid).await {
-            // If the client had exited before this, a process of another container could have its pid.
+            // If the client has exited, its pid may have been reused by a process of this container. So the
+            // match counts only if the client is still alive after it.
             return peer.is_alive().then_some(task.id);
         }
     }

@@ -50,6 +50,7 @@ impl Sockets {
         let node = settings.docker_socket.as_ref().and_then(|path| {
             // Containers mount the socket by this path.
             let path = std::path::absolute(path).ok()?;
+            // A rootless agent's socket is only for its own user.
             let group = if is_rootless { None } else { find_group() };
             if let Err(error) = prepare_directory(&path, run_dir, group) {
                 tracing::warn!(socket = %path.display(), %error, "cannot prepare the directory of Docker's socket");
@@ -67,15 +68,18 @@ fn find_group() -> Option<u32> {
     Some(Group::from_name(SOCKET_GROUP).ok().flatten()?.gid.as_raw())
 }
 
-/// Creates the directory of a socket. If it is the run directory, which only its owner can enter, members of
-/// the group can then open files there, but not list them.
+/// Makes the directory of a socket accessible:
+///
+/// * A directory other than the run directory is created if it is missing.
+/// * The run directory is usually private to its owner. It then gets the mode 0710, so that members of
+///   `group` can open the socket, but cannot list the directory.
 fn prepare_directory(socket: &Path, run_dir: &Path, group: Option<u32>) -> io::Result<()> {
     let Some(directory) = socket.parent() else { return Ok(()) };
     if directory.canonicalize().ok().as_deref() != Some(run_dir) {
         return DirBuilder::new().recursive(true).mode(0o755).create(directory);
     }
-    // With a user namespace for containers, the directory is not private: the group of their root user needs
-    // access to it.
+    // If containers run in a user namespace, the directory already belongs to the group of their root user,
+    // which needs access to it. It is then left unchanged.
     let is_private = fs::metadata(directory)?.permissions().mode() & 0o077 == 0;
     if is_private && let Some(group) = group {
         chown(directory, None, Some(group))?;
@@ -131,7 +135,8 @@ impl StoredSockets {
 
 /// Returns whether a client that connects to `path` reaches this listener.
 fn is_reachable(listener: &BlockingListener, path: &Path) -> bool {
-    // The socket was renamed after its creation: `docker.sock.new` is its first name.
+    // `bind_socket` binds `docker.sock.new` and then renames it to `docker.sock`. The listener still reports
+    // the first name, so the extension is removed for the comparison.
     let address = listener.local_addr().ok();
     let created_at = address.as_ref().and_then(|address| address.as_pathname());
     created_at.is_some_and(|name| name.with_extension("") == path) && UnixStream::connect(path).is_ok()

@@ -1,5 +1,6 @@
-//! Stores samples in three resolutions. Each coarser resolution is downsampled from the files of the finer
-//! resolution, so a crash between the two writes loses nothing.
+//! Stores samples (the resource usage in an interval) in three resolutions: one minute, ten minutes and one
+//! hour. Each coarser resolution is downsampled from the files of the next finer one, so a crash between the
+//! two writes loses nothing. Times are milliseconds, and `align` rounds them down to a multiple of a length.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,13 +33,15 @@ impl Archive {
     /// has ended, and deletes old files.
     pub(super) fn store(&self, sample: &Sample) -> io::Result<()> {
         let now = sample.start.saturating_add(sample.millis);
-        let next_resolution = self.0[1].resolution;
-        let mut result = self.0[0].append(sample);
-        if align(sample.start, next_resolution) != align(now, next_resolution) {
-            result = result.and(self.compact(now));
-        }
-        // Old files must go also if the disk is full.
-        result.and(self.0.iter().try_for_each(|files| files.prune(now)))
+        let [finest, medium, _] = &self.0;
+        let appended = finest.append(sample);
+        let has_period_ended = align(sample.start, medium.resolution) != align(now, medium.resolution);
+        let compacted = if has_period_ended { self.compact(now) } else { Ok(()) };
+        // Each step runs even after an error, because old files must be deleted also if the disk is full.
+        let pruned = self.0.iter().try_for_each(|files| files.prune(now));
+        appended?;
+        compacted?;
+        pruned
     }
 
     /// Downsamples each coarse period that has ended and is not stored yet, by merging the finer samples in
@@ -46,23 +49,28 @@ impl Archive {
     pub(super) fn compact(&self, now: u64) -> io::Result<()> {
         for (fine, coarse) in self.0.iter().zip(&self.0[1..]) {
             let mut periods: BTreeMap<u64, Vec<Sample>> = BTreeMap::new();
+            // From the end of the last coarse sample to the start of the coarse period that is still in
+            // progress.
             let missing = coarse.find_end(now)..align(now, coarse.resolution);
             fine.read(&missing, &mut |sample| {
                 periods.entry(align(sample.start, coarse.resolution)).or_default().push(sample);
             });
-            periods.values().try_for_each(|samples| coarse.append(&merge_samples(samples)))?;
+            for samples in periods.values() {
+                coarse.append(&merge_samples(samples))?;
+            }
         }
         Ok(())
     }
 
-    /// Calls `visit` with the samples in a range. It begins with the coarsest resolution that divides `step`,
-    /// and continues with finer resolutions for the time that is not downsampled yet.
+    /// Calls `visit` with the samples in a range. `step` is the length of the steps in which the caller sums
+    /// them. Begins with the coarsest resolution that divides `step`, and continues with finer resolutions
+    /// for the time that is not downsampled yet.
     pub(super) fn read(&self, step: u64, mut range: Range<u64>, visit: &mut dyn FnMut(Sample)) {
         for files in self.0.iter().rev().filter(|files| step.is_multiple_of(files.resolution)) {
             let mut covered_until = range.start;
             files.read(&range, &mut |sample| {
-                covered_until =
-                    covered_until.max(align(sample.start, files.resolution).saturating_add(files.resolution));
+                let period_end = align(sample.start, files.resolution).saturating_add(files.resolution);
+                covered_until = covered_until.max(period_end);
                 visit(sample);
             });
             range.start = covered_until;

@@ -1,9 +1,14 @@
-//! Files with the samples of one resolution. Each file covers one period, and is named after the start of
-//! this period.
+//! Files with the samples (the resource usage in an interval) of one resolution. Each file covers one period,
+//! and is named after the start of this period.
 //!
-//! A file begins with [`HEADER`]. Each sample follows as a frame: its length, a CRC-32 of the rest, its
-//! start, and the message. Numbers are little-endian. Frames are only appended, so a power loss can damage
-//! only the last one.
+//! A file begins with [`HEADER`]. Each sample follows as a frame, whose numbers are little-endian:
+//!
+//! ```text
+//! length: u32 | CRC-32: u32 | start time: u64 | protobuf message
+//!                           |<-- covered by length and CRC-32 -->|
+//! ```
+//!
+//! Frames are only appended, so a power loss can damage only the last one.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -44,10 +49,10 @@ fn parse_frames(content: &[u8]) -> (Vec<Frame<'_>>, usize) {
     fn split_frame(rest: &[u8]) -> Option<(Frame<'_>, &[u8])> {
         let (length, rest) = rest.split_first_chunk()?;
         let (checksum, rest) = rest.split_first_chunk()?;
-        let (checked, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        let (start, message) = checked.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let (start, message) = payload.split_first_chunk()?;
         let frame = Frame { start: u64::from_le_bytes(*start), message };
-        (crc32fast::hash(checked) == u32::from_le_bytes(*checksum)).then_some((frame, rest))
+        (crc32fast::hash(payload) == u32::from_le_bytes(*checksum)).then_some((frame, rest))
     }
     let Some(mut rest) = content.strip_prefix(HEADER) else { return (Vec::new(), 0) };
     let mut frames = Vec::new();
@@ -62,18 +67,20 @@ impl SampleFiles {
     /// Appends a sample to its file durably. A damaged end of the file is cut off first.
     pub(super) fn append(&self, sample: &Sample) -> io::Result<()> {
         let path = self.directory.join(align(sample.start, self.period).to_string());
-        let (_, length) = parse_frames(&if_exists(fs::read(&path))?.unwrap_or_default());
-        let checked = [&sample.start.to_le_bytes()[..], &sample.encode_to_vec()].concat();
-        let size = u32::try_from(checked.len()).map_err(io::Error::other)?;
-        let header: &[u8] = if length == 0 { HEADER } else { &[] };
+        let (_, intact_length) = parse_frames(&if_exists(fs::read(&path))?.unwrap_or_default());
+        let is_new_file = intact_length == 0;
+        let payload = [&sample.start.to_le_bytes()[..], &sample.encode_to_vec()].concat();
+        let payload_length = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        let header: &[u8] = if is_new_file { HEADER } else { &[] };
         let added =
-            [header, &size.to_le_bytes(), &crc32fast::hash(&checked).to_le_bytes(), &checked].concat();
+            [header, &payload_length.to_le_bytes(), &crc32fast::hash(&payload).to_le_bytes(), &payload]
+                .concat();
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
-        file.set_len(length as u64)?;
-        file.write_all_at(&added, length as u64)?;
+        file.set_len(intact_length as u64)?;
+        file.write_all_at(&added, intact_length as u64)?;
         file.sync_data()?;
-        if length == 0 { sync_parent(&path) } else { Ok(()) }
+        if is_new_file { sync_parent(&path) } else { Ok(()) }
     }
 
     /// Returns the start of each file's period with its path, oldest first.
@@ -91,9 +98,14 @@ impl SampleFiles {
         for (start, path) in self.list() {
             if start < range.end && start.saturating_add(self.period) > range.start {
                 let content = fs::read(path).unwrap_or_default();
-                let frames =
-                    parse_frames(&content).0.into_iter().filter(|frame| range.contains(&frame.start));
-                frames.filter_map(|frame| Sample::decode(frame.message).ok()).for_each(&mut *visit);
+                let (frames, _) = parse_frames(&content);
+                for frame in frames {
+                    if range.contains(&frame.start)
+                        && let Ok(sample) = Sample::decode(frame.message)
+                    {
+                        visit(sample);
+                    }
+                }
             }
         }
     }
@@ -112,13 +124,14 @@ impl SampleFiles {
     /// because a machine without a battery starts with a clock in the past.
     pub(super) fn prune(&self, now: u64) -> io::Result<()> {
         let mut files = self.list();
-        let mut bytes = 0;
+        let mut total_bytes = 0;
         // Files are kept in this order until the size limit is reached: the newest first, and files from the
         // future last.
         files.sort_by_key(|(start, _)| (*start > now, now.abs_diff(*start)));
         for (start, path) in files {
-            bytes += fs::metadata(&path)?.len();
-            if bytes > self.max_bytes || start.saturating_add(self.period + self.max_age) <= now {
+            total_bytes += fs::metadata(&path)?.len();
+            let is_expired = start.saturating_add(self.period + self.max_age) <= now;
+            if total_bytes > self.max_bytes || is_expired {
                 fs::remove_file(path)?;
             }
         }

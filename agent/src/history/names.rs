@@ -3,6 +3,9 @@
 //!
 //! The list contains 32-bit hashes, so that the leader can keep the lists of all nodes in memory. If there
 //! are too many names, the list is empty and has the flag `overflows`.
+//!
+//! Measurements are stored as *samples*. A sample covers one interval, and has a *series* of sums for each
+//! service and route.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +28,13 @@ pub(super) struct MeasuredNames {
     last_overflow: Option<u64>,
 }
 
+/// Returns the hashes of the names by which users find a series, such as `shop/web`, `web` and `shop`.
 fn hash_series(series: &Series) -> [u32; 3] {
     list_names(&series.subject.stack, &series.subject.name).map(hash_name)
 }
 
 impl MeasuredNames {
+    /// Records the names that occur in a sample.
     pub(super) fn add(&mut self, sample: &Sample) {
         for hash in sample.series.iter().flat_map(hash_series) {
             if self.last_seen.len() < MAX_STORED_NAMES || self.last_seen.contains_key(&hash) {
@@ -51,7 +56,8 @@ impl MeasuredNames {
         for task in worker.assignments() {
             let stack = task.origin.as_ref().map_or("", |origin| &origin.stack);
             hashes.extend(list_names(stack, &task.service).map(hash_name));
-            // A client can ask for the log right after the removal, before the leader has the next list.
+            // The task's own names are listed in advance, because a client can ask for its log right after
+            // its removal, before the leader has the next list.
             hashes.extend([hash_name(&task.name), hash_name(&task.id.to_string())]);
         }
         let overflows = hashes.len() > MAX_STORED_NAMES || self.last_overflow.is_some_and(is_stored);

@@ -5,7 +5,8 @@ use wharf_proto::history::FAILURE_STREAK;
 use wharf_proto::v1::RouteOutcomes;
 use wharf_routes::control::{CLIENT_LEFT, RouteCounters};
 
-/// Position in `DURATION_BUCKETS` of the duration above which a request is slow.
+/// Index of the histogram bucket that counts the requests of at most 1.2 s (see `DURATION_BUCKETS` in
+/// `wharf_routes`). All longer requests are slow.
 pub(super) const SLOW_BUCKET: usize = 2;
 /// Longest reason of a failure that is reported, in characters.
 const MAX_CAUSE_CHARS: usize = 200;
@@ -29,7 +30,7 @@ impl Results {
         for (kind, counts) in &route.requests {
             self.requests += counts.count;
             match kind.code {
-                // A client that leaves at once says nothing about the site.
+                // A client that leaves at once says nothing about the site, so only the slow requests count.
                 CLIENT_LEFT => self.unanswered += counts.count.saturating_sub(counts.buckets[SLOW_BUCKET]),
                 500.. => self.errors += counts.count,
                 _ => self.successes += counts.count,
@@ -40,8 +41,8 @@ impl Results {
         }
     }
 
-    /// Returns the requests since `earlier`. If the counters have fallen, the proxy is new, and so are all
-    /// its requests.
+    /// Returns the requests since `earlier`. If the counters have fallen, the proxy has restarted, so all its
+    /// requests are new.
     pub(super) fn subtract(&self, earlier: Option<&Results>) -> Results {
         let Some(earlier) = earlier.filter(|earlier| earlier.requests <= self.requests) else {
             return self.clone();
@@ -64,6 +65,7 @@ impl Results {
             outcomes.last_failure = start;
             outcomes.is_unanswered = self.unanswered > self.errors;
             outcomes.cause = if outcomes.is_unanswered { String::new() } else { self.cause.clone() };
+            // Adds one entry for each failure, and keeps the newest `FAILURE_STREAK` entries.
             outcomes.streak.extend((0..failures).take(FAILURE_STREAK).map(|_| start));
             outcomes.streak.drain(..outcomes.streak.len().saturating_sub(FAILURE_STREAK));
         }

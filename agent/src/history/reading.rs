@@ -1,4 +1,6 @@
-//! Snapshots of the counters of the node and its tasks. A sample is the difference between two snapshots.
+//! Takes *readings*: snapshots of the cumulative counters of the node and its tasks. The difference between
+//! two readings is a *sample*, which has the sums (`Totals`) of that interval for the node and for each
+//! service.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -39,7 +41,8 @@ pub(super) struct TaskCounters {
     service: Subject,
     /// Time of the deployment that created the task.
     deployed: u64,
-    /// Number of the starts of its program that were restarts.
+    /// Number of restarts: 1 if the task replaces one that has ended by itself, plus the restarts of a
+    /// standalone container's program.
     restarts: u64,
     /// `None` unless its container runs.
     resources: Option<Resources>,
@@ -81,8 +84,30 @@ impl Resources {
     fn compute_use(&self, earlier: Option<&Resources>, millis: u64) -> Totals {
         let mut totals = earlier
             .map_or_else(|| self.counters.clone(), |earlier| self.counters.subtract(&earlier.counters));
+        // Gauges are multiplied by the duration, so that samples can be summed and averaged.
         totals.add(Value::MemoryKibSeconds, (self.memory / 1024).saturating_mul(millis) / 1000);
         totals.add(Value::DiskKibSeconds, (self.disk / 1024).saturating_mul(millis) / 1000);
+        totals
+    }
+}
+
+impl TaskCounters {
+    /// Returns the task's usage and restarts in the last `millis`. `before` is its state at the start of that
+    /// interval, or `None` if the task is new.
+    fn compute_use(&self, before: Option<&TaskCounters>, millis: u64) -> Totals {
+        let mut totals = Totals::default();
+        let mut restarts = self.restarts.saturating_sub(before.map_or(0, |before| before.restarts));
+        if let Some(resources) = &self.resources {
+            let earlier = before.and_then(|before| before.resources.as_ref());
+            // The CPU time falls only if the program has started again, so that counts as a restart.
+            if earlier.is_some_and(|earlier| resources.get_cpu_time() < earlier.get_cpu_time()) {
+                restarts = restarts.max(1);
+            }
+            // A restart resets the counters, so they are then compared with zero.
+            let baseline = if restarts == 0 { earlier } else { None };
+            totals = resources.compute_use(baseline, millis);
+        }
+        totals.add(Value::Restarts, restarts);
         totals
     }
 }
@@ -103,7 +128,8 @@ impl CounterSnapshot {
         let usage = Box::pin(read_usage(worker)).await;
         let mut tasks = BTreeMap::new();
         for task in worker.assignments() {
-            // Without the origin, nobody knows who may read the measurements.
+            // The origin names the task's stack, which decides who may read the measurements. Without it, the
+            // task is not measured.
             let Some(origin) = &task.origin else { continue };
             let container = worker.status(task.id).and_then(|status| status.container);
             let reading = TaskCounters {
@@ -123,7 +149,7 @@ impl CounterSnapshot {
         CounterSnapshot { at, clock, is_first: false, node: Resources::from_machine(&usage), tasks }
     }
 
-    /// Returns the ids of the tasks that use the most memory, with these bytes.
+    /// Returns the memory in bytes of the tasks that use the most, by task id.
     pub(super) fn find_largest_tasks(&self) -> BTreeMap<u64, u64> {
         let running =
             self.tasks.iter().filter_map(|(id, task)| Some((id.0, task.resources.as_ref()?.memory)));
@@ -142,19 +168,9 @@ impl CounterSnapshot {
             BTreeMap::from([(Subject { kind: Kind::Node.into(), ..Subject::default() }, node)]);
         for (id, task) in &later.tasks {
             let before = self.tasks.get(id);
-            let mut totals = Totals::default();
-            let mut restarts = task.restarts.saturating_sub(before.map_or(0, |before| before.restarts));
-            if let Some(resources) = &task.resources {
-                let earlier = before.and_then(|before| before.resources.as_ref());
-                // The CPU time only falls if the program has started again.
-                if earlier.is_some_and(|earlier| resources.get_cpu_time() < earlier.get_cpu_time()) {
-                    restarts = restarts.max(1);
-                }
-                // A restart resets the counters.
-                let baseline = if restarts == 0 { earlier } else { None };
-                totals = resources.compute_use(baseline, millis);
-            }
-            totals.add(Value::Restarts, restarts);
+            let mut totals = task.compute_use(before, millis);
+            // A deployment is recorded when its task is first seen. No sample has recorded the tasks of the
+            // agent's first reading yet, so they count as new, too.
             if before.is_none() || self.is_first {
                 totals.add_deployment(task.deployed);
             }

@@ -3,7 +3,8 @@
 //! agent keeps the sliding windows, so a new leader has them at once.
 //!
 //! The proxy's counters are cumulative. The difference between two readings goes into the route's window, and
-//! also into `unsampled`, from which the next stored sample takes it.
+//! also into `unsampled`. Once a minute, `history.rs` moves the latter into a *sample*, which it stores on
+//! disk.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,19 +27,30 @@ const REQUESTS_WINDOW: Duration = Duration::from_secs(300);
 const LATEST_WINDOW: Duration = Duration::from_secs(15);
 /// Time over which the growth of a disk is measured.
 const DISK_WINDOW: Duration = Duration::from_secs(3600);
+/// Lower bound for the time over which a rate is computed, which prevents a division by zero.
+const MIN_ELAPSED_SECONDS: f64 = 0.001;
 
 /// Stack and name of a route.
 type RouteName = (String, String);
 
+/// Cumulative counters of one route, summed over its backends.
+#[derive(Debug, Default)]
+struct RouteSums {
+    /// Sums in the form in which samples store them.
+    totals: Totals,
+    /// Numbers of successful and failed requests, for the sliding windows.
+    results: Results,
+}
+
 /// Recent readings of the machine and the proxy.
 #[derive(Debug, Default)]
 pub(super) struct RecentMeter {
-    /// CPU time of the machine in microseconds.
+    /// Time of the last reading, and the machine's CPU time in microseconds then.
     cpu: Option<(Instant, u64)>,
-    /// Available bytes by mount point.
+    /// Readings of the available bytes within `DISK_WINDOW`, oldest first, by mount point.
     disks: BTreeMap<String, VecDeque<(Instant, u64)>>,
     /// Last counters of the proxy; `None` before the first reading.
-    counters: Option<BTreeMap<RouteName, (Totals, Results)>>,
+    counters: Option<BTreeMap<RouteName, RouteSums>>,
     /// Time of these counters by the machine's clock.
     counted_at: u64,
     requests: BTreeMap<RouteName, RouteHistory>,
@@ -53,6 +65,7 @@ pub(super) struct RecentMeter {
 struct RouteHistory {
     /// New requests of each reading that had some.
     readings: VecDeque<(Instant, Results)>,
+    /// Times of the last success and the last failures, which outlive the window.
     outcomes: RouteOutcomes,
 }
 
@@ -74,8 +87,11 @@ impl RecentMeter {
                 self.counters = Some(BTreeMap::new());
                 self.counted_at = clock;
             }
+            // A proxy that has counted before does not answer. Its last counters remain the baseline.
             None => {}
         }
+        // From this report, the leader decides whether to move tasks to balance the nodes' memory. The caller
+        // fills in `own_volumes`.
         let balance = machine.memory.as_ref().map(|memory| BalanceReport {
             size: memory.total,
             used: memory.total.saturating_sub(memory.available),
@@ -90,12 +106,17 @@ impl RecentMeter {
         }
     }
 
+    /// Records the machine's CPU time and free disk space, and returns its CPU rate, memory and disk growth.
     fn measure_machine(&mut self, now: Instant, machine: &NodeUsage) -> NodeUse {
         let resources = Resources::from_machine(machine);
         let cpu = resources.get_cpu_time();
-        let nano_cpus = self.cpu.replace((now, cpu)).map_or(0, |(then, before)| {
-            (cpu.saturating_sub(before) as f64 * 1e3 / (now - then).as_secs_f64().max(0.001)) as u64
-        });
+        let nano_cpus = match self.cpu.replace((now, cpu)) {
+            Some((then, earlier_cpu)) => {
+                let cpu_nanos = cpu.saturating_sub(earlier_cpu) as f64 * 1e3;
+                (cpu_nanos / (now - then).as_secs_f64().max(MIN_ELAPSED_SECONDS)) as u64
+            }
+            None => 0,
+        };
         let mut disks = Vec::new();
         for (path, space) in &machine.file_systems {
             let readings = self.disks.entry(path.clone()).or_default();
@@ -114,28 +135,31 @@ impl RecentMeter {
         NodeUse { nano_cpus, memory: resources.memory, disks }
     }
 
-    fn add_counters(&mut self, now: Instant, clock: u64, counters: BTreeMap<RouteName, (Totals, Results)>) {
+    /// Adds the requests since the previous reading to the windows and to `unsampled`.
+    fn add_counters(&mut self, now: Instant, clock: u64, counters: BTreeMap<RouteName, RouteSums>) {
         // The first reading is only the baseline, because it includes the requests from before this agent
         // process.
         if let Some(earlier) = &self.counters {
-            for (name, (totals, results)) in &counters {
-                let new = match earlier.get(name) {
-                    Some((before, _)) if before.get(Value::Requests) <= totals.get(Value::Requests) => {
-                        totals.subtract(before)
+            for (name, RouteSums { totals, results }) in &counters {
+                let before = earlier.get(name);
+                let new_totals = match before {
+                    Some(before) if before.totals.get(Value::Requests) <= totals.get(Value::Requests) => {
+                        totals.subtract(&before.totals)
                     }
-                    // The route or the proxy is new.
+                    // The route is new, or the proxy has restarted. So all its requests are new.
                     _ => totals.clone(),
                 };
-                if new.get(Value::Requests) > 0 {
-                    let results = results.subtract(earlier.get(name).map(|(_, before)| before));
+                if new_totals.get(Value::Requests) > 0 {
+                    let new_results = results.subtract(before.map(|before| &before.results));
                     let history = self.requests.entry(name.clone()).or_default();
-                    results.update_outcomes(&mut history.outcomes, self.counted_at, clock);
-                    history.readings.push_back((now, results));
-                    self.unsampled.entry(name.clone()).or_default().add_all(&new);
+                    new_results.update_outcomes(&mut history.outcomes, self.counted_at, clock);
+                    history.readings.push_back((now, new_results));
+                    self.unsampled.entry(name.clone()).or_default().add_all(&new_totals);
                 }
             }
         }
-        // A later route of the same name must not inherit the failures.
+        // A route that the proxy no longer has is forgotten once its window is empty, so that a later route
+        // of the same name does not inherit its failures.
         self.requests.retain(|name, history| counters.contains_key(name) || !history.readings.is_empty());
         self.counters = Some(counters);
         self.counted_at = clock;
@@ -145,8 +169,8 @@ impl RecentMeter {
     fn count_requests(&mut self, now: Instant, clock: u64) -> Vec<RecentRoute> {
         self.requests.retain(|_, RouteHistory { readings, outcomes }| {
             readings.retain(|(then, _)| now - *then < REQUESTS_WINDOW);
-            !readings.is_empty()
-                || clock < outcomes.last_success.max(outcomes.last_failure) + OUTCOME_LIFETIME
+            let last_request = outcomes.last_success.max(outcomes.last_failure);
+            !readings.is_empty() || clock < last_request + OUTCOME_LIFETIME
         });
         let mut routes = Vec::new();
         for ((stack, name), history) in &self.requests {
@@ -198,10 +222,12 @@ impl RecentMeter {
     }
 }
 
-fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
-    let mut sums: BTreeMap<RouteName, (Totals, Results)> = BTreeMap::new();
+/// Sums the proxy's counters over the backends of each route. Requests without a route are left out.
+fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, RouteSums> {
+    let mut sums: BTreeMap<RouteName, RouteSums> = BTreeMap::new();
     for route in counters.routes.iter().filter(|route| !route.route.is_empty()) {
-        let (totals, results) = sums.entry((route.stack.clone(), route.route.clone())).or_default();
+        let RouteSums { totals, results } =
+            sums.entry((route.stack.clone(), route.route.clone())).or_default();
         results.add(route);
         for (kind, counts) in &route.requests {
             totals.add(Value::Requests, counts.count);
@@ -220,11 +246,16 @@ fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
 /// Returns how fast a disk fills up, in bytes per hour. The readings of its free space are split into thirds,
 /// and the lowest rate of the three is used, so that a single burst of writes does not count as growth.
 fn compute_steady_growth(readings: &VecDeque<(Instant, u64)>) -> u64 {
-    let Some(last) = readings.len().checked_sub(1).filter(|last| *last >= 3) else { return 0 };
+    // Three parts need four readings. With seven readings, the parts are 0 to 2, 2 to 4 and 4 to 6.
+    if readings.len() < 4 {
+        return 0;
+    }
+    let last = readings.len() - 1;
     let growth = |third: usize| {
         let (start, before) = readings[last * third / 3];
         let (end, after) = readings[last * (third + 1) / 3];
-        (before.saturating_sub(after) as f64 * 3600.0 / (end - start).as_secs_f64().max(0.001)) as u64
+        (before.saturating_sub(after) as f64 * 3600.0 / (end - start).as_secs_f64().max(MIN_ELAPSED_SECONDS))
+            as u64
     };
     (0..3).map(growth).min().unwrap_or(0)
 }

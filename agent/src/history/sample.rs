@@ -100,6 +100,7 @@ impl Totals {
         }
     }
 
+    /// Records the time of a deployment once. The time 0 means that it is unknown.
     pub(super) fn add_deployment(&mut self, at: u64) {
         if at > 0 && !self.deployments.contains(&at) {
             self.deployments.push(at);
@@ -107,11 +108,15 @@ impl Totals {
     }
 
     pub(super) fn add_all(&mut self, other: &Totals) {
-        other.values.iter().enumerate().for_each(|(index, amount)| self.add_at(index, *amount));
-        other.deployments.iter().for_each(|at| self.add_deployment(*at));
+        for (index, amount) in other.values.iter().enumerate() {
+            self.add_at(index, *amount);
+        }
+        for at in &other.deployments {
+            self.add_deployment(*at);
+        }
     }
 
-    /// Returns by how much counters have grown since `earlier`. One that has fallen gives 0.
+    /// Returns by how much each counter has grown since `earlier`. A counter that has fallen gives 0.
     pub(super) fn subtract(&self, earlier: &Totals) -> Totals {
         let before = earlier.values.iter().copied().chain(std::iter::repeat(0));
         let values = self.values.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
@@ -122,7 +127,9 @@ impl Totals {
 impl<const N: usize> From<[(Value, u64); N]> for Totals {
     fn from(amounts: [(Value, u64); N]) -> Self {
         let mut totals = Totals::default();
-        amounts.into_iter().for_each(|(value, amount)| totals.add(value, amount));
+        for (value, amount) in amounts {
+            totals.add(value, amount);
+        }
         totals
     }
 }

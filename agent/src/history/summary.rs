@@ -1,4 +1,4 @@
-//! Aggregates samples into the answer to a `UsageQuery`.
+//! Aggregates samples (the stored sums of resource usage in an interval) into the answer to a `UsageQuery`.
 //!
 //! The query's time range is divided into steps. The answer has a series with one point per step for each
 //! selected subject (the node, a service or a route), and *marks* for the restarts and deployments in the
@@ -37,14 +37,15 @@ impl<'a> Summary<'a> {
         }
     }
 
+    /// Adds a sample to the step in which it starts, unless that step is outside of the query's range.
     pub(super) fn add(&mut self, sample: &Sample) {
         let query = self.query;
-        let at = align(sample.start, self.query.step);
+        let step_start = align(sample.start, query.step);
         let range = query.since..query.until;
-        if !range.contains(&at) {
+        if !range.contains(&step_start) {
             return;
         }
-        *self.measured.entry(at).or_default() += sample.millis;
+        *self.measured.entry(step_start).or_default() += sample.millis;
         for Series { subject, totals } in &sample.series {
             let is_wanted = subject.kind == query.kind && is_named(subject, &query.names);
             // A query for the node also shows the marks of its services.
@@ -53,14 +54,15 @@ impl<'a> Summary<'a> {
                 continue;
             }
             if totals.get(Value::Restarts) > 0 {
-                *self.restarts.entry((at, subject.name.clone())).or_default() += totals.get(Value::Restarts);
+                *self.restarts.entry((step_start, subject.name.clone())).or_default() +=
+                    totals.get(Value::Restarts);
             }
             let deployments = totals.deployments.iter().filter(|at| range.contains(*at));
             self.deployments.extend(deployments.map(|at| (*at, subject.name.clone())));
             if is_wanted {
                 let key = (subject.name.clone(), subject.stack.clone());
                 if self.series.len() < MAX_SERIES || self.series.contains_key(&key) {
-                    self.series.entry(key).or_default().entry(at).or_default().add_all(totals);
+                    self.series.entry(key).or_default().entry(step_start).or_default().add_all(totals);
                 } else {
                     self.is_truncated = true;
                 }
@@ -68,10 +70,13 @@ impl<'a> Summary<'a> {
         }
     }
 
+    /// Returns the answer. Of the marks, it keeps the newest `MAX_MARKS`.
     pub(super) fn finish(self) -> UsageHistory {
         let series = self.series.into_iter().map(|((name, stack), steps)| {
             let convert = |(at, totals): (u64, Totals)| {
-                create_point(at, &totals, self.measured.get(&at).copied().unwrap_or(0).max(1))
+                // At least 1, because `create_point` divides by it.
+                let measured_millis = self.measured.get(&at).copied().unwrap_or(0).max(1);
+                create_point(at, &totals, measured_millis)
             };
             UsageSeries { name, stack, points: steps.into_iter().map(convert).collect() }
         });
@@ -90,6 +95,8 @@ impl<'a> Summary<'a> {
     }
 }
 
+/// Returns whether one of `names` is the subject's full name, its short name or its stack. No names select
+/// all.
 fn is_named(subject: &Subject, names: &[String]) -> bool {
     names.is_empty()
         || names.iter().any(|name| list_names(&subject.stack, &subject.name).contains(&name.as_str()))
@@ -99,13 +106,15 @@ fn is_named(subject: &Subject, names: &[String]) -> bool {
 /// permission covers a stack only from its creation, so that it does not reveal an earlier stack of the same
 /// name.
 fn may_read(query: &UsageQuery, subject: &Subject, start: u64) -> bool {
-    // A route has no creation time, so a sample that began before its stack may contain requests of an
-    // earlier stack of the same name.
+    // A route has no creation time, so the start of the sample is used instead: a sample that began before
+    // the stack was created may contain requests of an earlier stack of the same name.
     let origin = if subject.is(Kind::Service) { subject.created } else { start };
     subject.is(Kind::Node)
         || query.readable.as_ref().is_some_and(|readable| readable.allows(&subject.stack, origin))
 }
 
+/// Converts the sums of a step, in which the agent has measured for `millis`, into averages and rates. The
+/// numbers of requests remain sums.
 fn create_point(at: u64, totals: &Totals, millis: u64) -> UsagePoint {
     let per_second = |value| totals.get(value).saturating_mul(1000) / millis;
     UsagePoint {

@@ -1,5 +1,8 @@
 //! Devices of this node, as described by specifications of the Container Device Interface (CDI). Drivers and
 //! administrators put these files into directories of the node.
+//!
+//! A device's full name consists of its *kind* and its name, such as `nvidia.com/gpu=0`. Its *edits* are the
+//! changes that a container needs to use it: device nodes, mounts, variables and hooks.
 
 mod format;
 
@@ -104,36 +107,33 @@ impl DeviceCatalogue {
     #[must_use]
     pub fn offered_devices(&self) -> Vec<NodeDevice> {
         let mut offered: Vec<(&KnownDevice, NodeDevice)> = Vec::new();
-        let has_unique_id = |known: &KnownDevice| {
-            UNIQUE_ID_PREFIXES.iter().any(|prefix| known.device.name.starts_with(prefix))
-        };
-        // Devices with plain names come first, so that the names with unique ids become their aliases.
+        // Devices with plain names come first, so that the names with unique ids become their aliases: the
+        // name `nvidia.com/gpu=GPU-1a2b` becomes an alias of `nvidia.com/gpu=0`.
         let (unique, plain): (Vec<_>, Vec<_>) =
-            self.devices.iter().partition(|(_, known)| has_unique_id(known));
+            self.devices.iter().partition(|(_, known)| known.has_unique_id());
         for (name, known) in plain.into_iter().chain(unique) {
-            let is_specific_device = |other: &KnownDevice| {
-                other.specification.kind == known.specification.kind && other.device.name != ALL_DEVICES
-            };
-            // A task could use devices of other tasks through `all`, so it is offered only if its kind has no
-            // other device.
-            if known.device.name == ALL_DEVICES && self.devices.values().any(is_specific_device) {
+            // A task could use the devices of other tasks through `all`, so it is offered only if its kind
+            // has no other device.
+            if known.device.name == ALL_DEVICES && self.has_specific_device(&known.specification.kind) {
                 continue;
             }
-            // Two names belong to the same device if they require the same changes to a container.
-            let same_device = offered.iter_mut().find(|(other, _)| {
-                has_unique_id(known)
-                    && other.specification.kind == known.specification.kind
-                    && other.device.container_edits == known.device.container_edits
-            });
-            match same_device {
-                Some((_, device)) => device.aliases.push(name.clone()),
-                None => {
-                    let device = NodeDevice { name: name.clone(), aliases: Vec::new(), tasks: known.tasks() };
-                    offered.push((known, device));
-                }
+            if known.has_unique_id()
+                && let Some((_, device)) = offered.iter_mut().find(|(other, _)| other.is_same_device(known))
+            {
+                device.aliases.push(name.clone());
+                continue;
             }
+            let device = NodeDevice { name: name.clone(), aliases: Vec::new(), tasks: known.tasks() };
+            offered.push((known, device));
         }
         offered.into_iter().map(|(_, device)| device).take(MAX_DEVICES).collect()
+    }
+
+    /// Returns whether a kind has a device other than `all`.
+    fn has_specific_device(&self, kind: &str) -> bool {
+        self.devices
+            .values()
+            .any(|known| known.specification.kind == kind && known.device.name != ALL_DEVICES)
     }
 
     /// Adds devices to a container, with everything that they need.
@@ -146,6 +146,7 @@ impl DeviceCatalogue {
             let known = self.devices.get(name).with_context(|| {
                 format!("the device {name} no longer exists: no CDI specification on this node describes it")
             })?;
+            // The edits that a specification has for all its devices are applied only once.
             if !specifications.iter().any(|other| Arc::ptr_eq(other, &known.specification)) {
                 specifications.push(&known.specification);
                 apply_edits(&known.specification.container_edits, container);
@@ -157,6 +158,18 @@ impl DeviceCatalogue {
 }
 
 impl KnownDevice {
+    /// Returns whether the device is named by a unique id instead of a number.
+    fn has_unique_id(&self) -> bool {
+        UNIQUE_ID_PREFIXES.iter().any(|prefix| self.device.name.starts_with(prefix))
+    }
+
+    /// Returns whether both are names of one device. They are if they require the same changes to a
+    /// container.
+    fn is_same_device(&self, other: &KnownDevice) -> bool {
+        self.specification.kind == other.specification.kind
+            && self.device.container_edits == other.device.container_edits
+    }
+
     /// Returns how many tasks may use the device at the same time.
     fn tasks(&self) -> u32 {
         let annotations = [&self.device.annotations, &self.specification.annotations];
@@ -249,6 +262,7 @@ fn check_edits(edits: &Edits) -> Result<()> {
 /// Applies the changes that a device requires to a container.
 fn apply_edits(edits: &Edits, container: &mut runtime::ContainerSpec) {
     let key = |entry: &str| entry.split('=').next().map(str::to_owned);
+    // A variable of the device replaces the container's variable of the same name.
     for entry in &edits.env {
         container.env.retain(|existing| key(existing) != key(entry));
         container.env.push(entry.clone());

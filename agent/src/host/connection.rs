@@ -1,4 +1,5 @@
-//! Carries a connection to a socket of this machine through a gRPC call.
+//! Tunnels a connection that a client has made to a Unix socket of the agent through a streaming gRPC call to
+//! a controller. The bytes are sent as `EngineData` messages in both directions.
 
 use std::future::pending;
 
@@ -30,7 +31,8 @@ pub(crate) async fn copy_connection(
                 break;
             }
         }
-        // The controller learns of the end, and may still send responses.
+        // Dropping the sender tells the controller of the end. It may still send responses, so this future
+        // never completes, and only `receiving` ends the copy.
         drop(sender);
         pending::<()>().await;
     };

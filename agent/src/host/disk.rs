@@ -9,13 +9,13 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 /// Upper limit for the minimum free space, in bytes: the minimum is a twentieth of the disk, but never more
-/// than this limit. Images are not written into this reserve either.
+/// than this limit. Image pulls leave the same amount free.
 const MAX_MIN_BYTES: u64 = 256 << 20;
 /// Upper limit for the minimum number of free inodes: the minimum is a hundredth of all inodes, but never
 /// more than this limit.
 const MAX_MIN_INODES: u64 = 10_000;
-/// Number of checks in a row that must agree before the state changes. An operation that fails because the
-/// disk is full soon frees the space that it has used.
+/// Number of checks in a row that must agree before the state changes. A full disk is often temporary,
+/// because an operation that fails for lack of space soon frees the space that it has used.
 const CHECKS_TO_CHANGE: u32 = 5;
 
 /// Free and total space of a disk.
@@ -48,8 +48,8 @@ impl FreeSpace {
         self.bytes < bytes * factor || self.inodes < inodes * factor
     }
 
-    /// Returns whether less than a quarter of the minimum is free. Images are not written into this reserve,
-    /// so something else has used it, and the space will not become free by itself.
+    /// Returns whether less than a quarter of the minimum is free. Image pulls leave the minimum free, so
+    /// something else has used this space, and it will not become free by itself.
     fn is_exhausted(&self) -> bool {
         let (bytes, inodes) = self.minimum();
         self.bytes < bytes / 4 || self.inodes < inodes / 4
@@ -75,8 +75,11 @@ impl DiskState {
         FreeSpace::read(directory).await.is_some_and(|space| self.update(space))
     }
 
+    /// Records the result of one check, and returns whether the disk counts as full.
     fn update(&mut self, space: FreeSpace) -> bool {
-        let is_low = space.is_below(if self.is_full { 2 } else { 1 });
+        // Hysteresis: a full disk stays low until twice the minimum is free.
+        let factor = if self.is_full { 2 } else { 1 };
+        let is_low = space.is_below(factor);
         self.different_checks = if is_low == self.is_full { 0 } else { self.different_checks + 1 };
         if self.different_checks >= CHECKS_TO_CHANGE || (!self.is_full && space.is_exhausted()) {
             *self = DiskState { is_full: is_low, different_checks: 0 };

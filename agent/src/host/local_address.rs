@@ -29,8 +29,9 @@ pub fn find_inner_address(address: IpAddr) -> Option<IpAddr> {
     if is_local(address) { Some(address) } else { find_address(&[OUTSIDE_ADDRESS.to_owned()]) }
 }
 
-/// Returns whether an interface of the machine has this address. Errors with other causes, such as a lack of
-/// file descriptors or ports, count as `true`, so that the address does not seem lost.
+/// Returns whether an interface of the machine has this address, by binding a socket to it. If that fails for
+/// another reason, such as a lack of file descriptors or ports, returns `true`, so that the address does not
+/// seem lost.
 pub fn is_local(address: IpAddr) -> bool {
     let is_missing = |error: std::io::Error| {
         matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT | libc::EINVAL))
@@ -38,6 +39,7 @@ pub fn is_local(address: IpAddr) -> bool {
     !UdpSocket::bind((address, 0)).is_err_and(is_missing)
 }
 
+/// Returns the source address and the MTU of the route to `target`.
 fn find_route_to(target: std::net::SocketAddr) -> std::io::Result<(IpAddr, Option<u32>)> {
     let unspecified = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(unspecified)?;

@@ -34,7 +34,11 @@ pub(crate) fn parse_mounts(table: &str) -> impl Iterator<Item = MountEntry> {
 }
 
 /// Parses a line: id, parent, device, root, mount point, options, tags up to `-`, type, source, more options.
-/// Returns `None` if a field is missing.
+/// Returns `None` if a field is missing. An example:
+///
+/// ```text
+/// 36 35 98:0 /data /mnt rw,noatime master:1 - ext4 /dev/sda1 rw
+/// ```
 fn parse_mount(line: &str) -> Option<MountEntry> {
     let (fields, file_system) = line.split_once(" - ")?;
     let fields: Vec<&str> = fields.split(' ').collect();
@@ -48,6 +52,7 @@ fn parse_mount(line: &str) -> Option<MountEntry> {
     })
 }
 
+/// Decodes the kernel's octal escapes, such as `\040` for a space.
 fn unescape(text: &str) -> String {
     String::from_utf8_lossy(&wharf_image::rootfs::mounts::unescape_mount_field(text.as_bytes())).into_owned()
 }

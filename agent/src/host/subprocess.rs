@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use caps::CapSet;
 use nix::errno::Errno;
 use nix::sys::prctl::set_no_new_privs;
@@ -53,16 +53,17 @@ pub(crate) async fn start<I: AsRef<OsStr>>(
         if output.trim() == READY {
             return Ok(());
         }
+        // The process has failed, and its error output has the reason.
         output.clear();
         stderr.read_to_string(&mut output).await?;
         bail!("{}", output.trim().trim_start_matches("Error: "))
     };
     let result = timeout(TIMEOUT, wait_until_ready).await;
-    if result.is_err() {
-        // Fails if the process has just ended.
+    let Ok(ready) = result else {
+        // Killing fails if the process has just ended.
         let _ = child.start_kill();
-    }
-    let ready = result.map_err(|_| anyhow!("the process did not start within {} s", TIMEOUT.as_secs()))?;
+        bail!("the process did not start within {} s", TIMEOUT.as_secs());
+    };
     ready.map(|()| child)
 }
 

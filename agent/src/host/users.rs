@@ -145,6 +145,7 @@ pub fn allow_traversal(user_namespace: &UserNamespace, directories: &[&Path]) ->
         changed.with_context(|| format!("cannot change the permissions of {}", directory.display()))?;
         for parent in directory.ancestors().skip(1).filter(|parent| !directories.contains(parent)) {
             let meta = fs::metadata(parent).with_context(|| format!("cannot access {}", parent.display()))?;
+            // The execute bit must be set for other users, or for the group of the container's root user.
             let can_traverse = meta.mode() & 0o001 != 0
                 || (meta.gid() == user_namespace.first_host_id() && meta.mode() & 0o010 != 0);
             if !can_traverse {

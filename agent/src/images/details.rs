@@ -30,6 +30,7 @@ pub(super) async fn describe_local(
         id: image.id().to_string(),
         names: image.tags().map(ImageName::familiar).collect(),
         digests: image.digests.iter().map(ImageName::familiar).collect(),
+        // If the sizes of the unpacked layers are unknown, the size in the image's record is used.
         size: if layer_sizes.is_empty() { record.size() } else { layer_sizes.iter().sum() },
         created: parse_creation_time(record.created.as_deref()),
         config,
@@ -39,6 +40,7 @@ pub(super) async fn describe_local(
         layer_sizes,
         layers: record.chain_ids.iter().map(ToString::to_string).collect(),
         reference: name.with_digest(record.manifest.digest).to_string(),
+        // Only the result of a pull sets this field.
         unchanged: false,
         tagged: i64::try_from(image.named_at).unwrap_or_default(),
     })

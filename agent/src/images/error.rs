@@ -78,8 +78,8 @@ impl From<RegistryError> for UserImageError {
 impl From<PullError> for UserImageError {
     fn from(error: PullError) -> Self {
         match error {
-            // Docker Hub also answers like this for images that do not exist, and clients then expect
-            // `NotFound`.
+            // Without credentials, Docker Hub answers "unauthorized" also for images that do not exist, and
+            // Docker's clients then expect `NotFound`.
             PullError::Registry(error @ RegistryError::Unauthorized { with_credentials: false, .. }) => {
                 UserImageError::new(Code::NotFound, error.to_string())
             }

@@ -14,6 +14,8 @@ pub(super) const CONTEXT_RETENTION: Duration = Duration::from_secs(3600);
 pub(crate) async fn collect_garbage(builder: Builder, thresholds: DiskThresholds) {
     loop {
         let result = builder.images().free_disk_space(thresholds).await;
+        // `None` means that the usage was not above the upper threshold. In every other case, also after an
+        // error, the caches of builds are deleted, too.
         let is_below_threshold = matches!(result, Ok(None));
         if !is_below_threshold {
             match builder.delete_caches(CONTEXT_RETENTION).await {

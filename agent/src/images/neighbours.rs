@@ -120,12 +120,14 @@ impl NodeNeighbours {
         }
     }
 
+    /// Returns the offer of this node. It has only the images that are marked for sharing with other nodes.
     fn build_offer(&self) -> OfferedImages {
         let mut images = self.images.list();
         images.retain(|image| image.is_offered);
         images.sort_by_key(|image| std::cmp::Reverse(image.stored_at));
         let mut keys = BTreeSet::new();
-        // Each image has up to two keys. If not all images fit, the newest ones are offered.
+        // Each image has up to two keys: one for its index, and one for the manifest of its platform. If not
+        // all images fit, the newest ones are offered.
         for image in images.iter().take(MAX_OFFERED_KEYS / 2) {
             let manifests = [image.target, image.manifest.digest];
             keys.extend(manifests.map(|manifest| build_key(&image.name, &image.target, &manifest)));
@@ -137,7 +139,8 @@ impl NodeNeighbours {
         }
     }
 
-    /// Returns the connection to the leader, or `None` if the node has been without one for a while.
+    /// Returns the connection to the leader. Without one, waits for it, and returns `None` if it has been
+    /// lost for `ELECTION_TIME`.
     async fn wait_for_leader(leader: &mut watch::Receiver<Leader>) -> Option<Channel> {
         loop {
             let current = leader.borrow_and_update().clone();
@@ -154,5 +157,6 @@ impl NodeNeighbours {
 /// platform in the index `target`.
 fn build_key(name: &ImageName, target: &Digest, manifest: &Digest) -> u64 {
     let text = format!("{}/{} {target} {manifest}", name.registry(), name.repository());
+    // The first 8 bytes of the hash, as a big-endian number.
     blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))
 }

@@ -45,7 +45,8 @@ pub(crate) async fn serve(
             "this version of the agent does not support the request: upgrade the node".into(),
         )),
     };
-    // Set if the registry reported that it has no such image for this node.
+    // `missing`: the registry has no such image for this node. `denied`: the image may exist all the same,
+    // because the registry has denied access to it.
     let missing = result.as_ref().is_err_and(ImageError::is_missing);
     let denied = result.as_ref().is_err_and(ImageError::is_denied);
     let reply = result.unwrap_or_else(|error| Reply::Error(error.to_string()));
@@ -62,8 +63,11 @@ async fn send(sender: &mpsc::Sender<StreamData>, reply: NodeImagesReply) {
     let _ = sender.send(StreamData { data: Some(Data::Images(reply)) }).await;
 }
 
-/// Asks the registry about an image, without a pull. Returns the image for each of the request's `platforms`,
-/// or else the tags in the range `versions`, or else the digest.
+/// Asks the registry about an image, without a pull. Returns:
+///
+/// * if the request has `platforms`, the image for each of them;
+/// * otherwise, if it has a range of `versions`, the tags in that range;
+/// * otherwise, the digest.
 async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Reply, ImageError> {
     if !request.platforms.is_empty() {
         let mut reply = ImageVariants::default();
@@ -91,21 +95,23 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
 /// Pushes the stored image `name` to `target`, a name in the registry that replaces the image's original
 /// registry. The reply's `missing` is set if this node does not have the image.
 async fn copy(builder: Option<&Builder>, CopyImage { name, target }: CopyImage) -> NodeImagesReply {
-    let mut missing = false;
-    let reply = match (builder, name.parse::<ImageName>(), target.parse::<ImageName>()) {
-        (Some(builder), Ok(source), Ok(destination)) => {
-            match Box::pin(builder.images().refill(&source, &destination)).await {
-                Ok(()) => Reply::Copied(target),
-                Err(error) => {
-                    missing = matches!(error, PushError::Local(ImagesError::NotFound(_)));
-                    Reply::Error(error.to_string())
-                }
-            }
-        }
-        (None, ..) => Reply::Error("this node has no image store".to_owned()),
-        (_, Err(error), _) | (_, _, Err(error)) => Reply::Error(error.to_string()),
+    let fail = |message: String, missing: bool| NodeImagesReply {
+        missing,
+        reply: Some(Reply::Error(message)),
+        ..NodeImagesReply::default()
     };
-    NodeImagesReply { missing, reply: Some(reply), ..NodeImagesReply::default() }
+    let Some(builder) = builder else { return fail("this node has no image store".to_owned(), false) };
+    let (source, destination) = match (name.parse::<ImageName>(), target.parse::<ImageName>()) {
+        (Ok(source), Ok(destination)) => (source, destination),
+        (Err(error), _) | (_, Err(error)) => return fail(error.to_string(), false),
+    };
+    match Box::pin(builder.images().refill(&source, &destination)).await {
+        Ok(()) => NodeImagesReply { reply: Some(Reply::Copied(target)), ..NodeImagesReply::default() },
+        Err(error) => {
+            let missing = matches!(error, PushError::Local(ImagesError::NotFound(_)));
+            fail(error.to_string(), missing)
+        }
+    }
 }
 
 async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {
@@ -158,23 +164,20 @@ async fn pull(
     sender: &mpsc::Sender<StreamData>,
 ) -> Result<Reply, ImageError> {
     let progress = Arc::new(PullProgress::default());
-    let mut pulled = std::pin::pin!(images.pull(name, PullPolicy::Always, &progress));
-    loop {
-        match tokio::time::timeout(PROGRESS_INTERVAL, &mut pulled).await {
-            Ok(image) => {
-                let image = images.offer(image?).await;
-                let name = image.name.clone();
-                let stored = images.list_images().await?.into_iter().find(|stored| stored.image.name == name);
-                return Ok(match stored {
-                    Some(stored) => Reply::Pulled(describe(&stored)),
-                    None => Reply::Error("the image was deleted right after the pull: try again".to_owned()),
-                });
-            }
-            Err(_) => {
-                if let Some(text) = progress.text() {
-                    send_reply(sender, Reply::Progress(text)).await;
-                }
-            }
+    let mut pulling = std::pin::pin!(images.pull(name, PullPolicy::Always, &progress));
+    let image = loop {
+        if let Ok(pulled) = tokio::time::timeout(PROGRESS_INTERVAL, &mut pulling).await {
+            break pulled?;
         }
-    }
+        if let Some(text) = progress.text() {
+            send_reply(sender, Reply::Progress(text)).await;
+        }
+    };
+    // Other nodes may download the image from this node, although it was not pulled for a task.
+    let image = images.offer(image).await;
+    let stored = images.list_images().await?.into_iter().find(|stored| stored.image.name == image.name);
+    Ok(match stored {
+        Some(stored) => Reply::Pulled(describe(&stored)),
+        None => Reply::Error("the image was deleted right after the pull: try again".to_owned()),
+    })
 }

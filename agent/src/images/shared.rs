@@ -64,8 +64,10 @@ impl<'a> SharedImages<'a> {
         Ok(details)
     }
 
-    /// Returns the image with this name or id (a prefix is enough), and the parsed name if `text` is a name.
-    /// The names in the image's details are left empty.
+    /// Returns the image that `text` refers to, and the parsed name if it was found by that name. The names
+    /// in the image's details are left empty.
+    ///
+    /// `text` is tried as a full id, then as a name, and then as the prefix of an id.
     async fn find_without_names(&self, text: &str) -> ImageResult<(ImageDetails, Option<ImageName>)> {
         let digits = text.strip_prefix("sha256:").unwrap_or(text);
         if let Ok(id) = format!("sha256:{digits}").parse::<Digest>() {
@@ -93,7 +95,8 @@ impl<'a> SharedImages<'a> {
     /// error.
     async fn find_by_id(&self, id: &Digest, text: &str) -> ImageResult<ImageDetails> {
         let found = self.describe(&build_shared_name_from_id(self.registry, id)?).await?;
-        // Nodes push these images, so a tag could refer to another image.
+        // Nodes push these tags themselves, so the tag of an id could refer to another image. Such an image
+        // counts as not found.
         let found = found.filter(|details| details.id == id.to_string());
         Ok(found.ok_or_else(|| FindImageError::NotFound(text.to_owned()))?)
     }
@@ -133,9 +136,11 @@ impl<'a> SharedImages<'a> {
         let registry = self.images.registry();
         let credentials = self.credentials().await;
         let credentials = credentials.as_ref();
+        // First, find the repositories that hold names of users. The check needs a tag, and any tag will do.
         let repositories = registry.list_repositories(self.registry, credentials).await?;
         let repositories =
             repositories.into_iter().filter(|path| parse_shared_name(path, "latest").is_some());
+        // Second, list their tags, each as a pair of the user's name and the stored name.
         let lists = repositories.map(|path| async move {
             let repository = format!("{}/{path}", self.registry).parse::<ImageName>()?;
             let tags = registry.list_tags(&repository, credentials).await?;
@@ -148,6 +153,7 @@ impl<'a> SharedImages<'a> {
             .buffered(MAX_PARALLEL_REQUESTS)
             .try_collect()
             .await?;
+        // Third, resolve each stored name to its manifest.
         let digests = names.into_iter().flatten().map(|(name, stored)| async move {
             match registry.resolve_without_mirrors(&stored, credentials).await {
                 Ok(digest) => Ok(Some((name, digest.to_string()))),
@@ -195,6 +201,7 @@ impl<'a> SharedImages<'a> {
     pub(super) async fn add(&self, image: &Arc<ImageRecord>, names: &[ImageName]) -> ImageResult {
         let stored = build_shared_name_from_id(self.registry, &image.config_digest)?;
         if !self.keeps_ids || self.describe(&stored).await?.is_none() {
+            // The pins protect the downloaded blobs from garbage collection until they are pushed.
             let pins = self.images.new_pins();
             // A pull does not download compressed layers that are unpacked already, but the push needs them.
             self.images.download_missing_blobs(image, &pins).await?;
@@ -235,6 +242,7 @@ impl<'a> SharedImages<'a> {
             let path: PathBuf = directory.path().to_owned();
             Ok::<_, UserImageError>((ContentStore::open(&path).map_err(UserImageError::internal)?, directory))
         });
+        // The transfer keeps its blobs in a temporary content store, not in the node's own store.
         let (content, directory): (ContentStore, TempDirectory) =
             opened.await.map_err(UserImageError::internal)??;
         let transfer = Transfer::new(self.images.registry().clone(), content, progress);
@@ -247,33 +255,41 @@ impl<'a> SharedImages<'a> {
         Ok(copied?)
     }
 
-    /// Removes names, and images with all their names. An image is removed with its last name. The registry
-    /// keeps the content as long as containers use it.
+    /// Removes names or images, as `docker rmi` does. For each text:
+    ///
+    /// * If it is one of several tags of an image, only this tag is removed.
+    /// * Otherwise, it is an id, a name with a digest, or the last tag. The image is removed with all its
+    ///   names.
+    ///
+    /// The registry keeps the content as long as containers use it.
     pub(super) async fn remove(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let mut names = self.list_names().await?;
         let mut removed = RemovedImages::default();
         for text in texts {
-            let (image, name) = self.find_without_names(text).await?;
-            // A pull also adds a name with a digest. Such a name alone does not keep an image.
+            let (image, typed_name) = self.find_without_names(text).await?;
+            // A pull also adds a name with a digest. Such a name alone does not keep an image, so only tags
+            // count.
             let tags: Vec<&ImageName> = names
                 .iter()
                 .filter(|(name, manifest)| *manifest == image.manifest && name.tag().is_some())
                 .map(|(name, _)| name)
                 .collect();
-            // If the user gave one of several names of the image, only this name is removed.
-            let single_name = name.filter(|name| tags.len() > 1 && tags.contains(&name));
-            let is_removed = |(name, manifest): &mut NamedManifest| {
-                *manifest == image.manifest && single_name.as_ref().is_none_or(|single| *single == *name)
-            };
-            let removed_names = names.extract_if(.., is_removed).map(|(name, _)| name).collect();
-            let removed_image = single_name.is_none().then_some(&image);
-            self.delete(removed_names, removed_image, &mut removed).await?;
+            if let Some(tag) = typed_name
+                && tags.len() > 1
+                && tags.contains(&&tag)
+            {
+                let removed_names = take_names_if(&mut names, &image.manifest, |name| *name == tag);
+                self.delete(removed_names, None, &mut removed).await?;
+            } else {
+                let removed_names = take_names_if(&mut names, &image.manifest, |_| true);
+                self.delete(removed_names, Some(&image), &mut removed).await?;
+            }
         }
         Ok(removed)
     }
 
-    /// Removes names, and leaves the names in other repositories, which may belong to other stacks. An image
-    /// is removed if it has no name any more.
+    /// Removes names for a non-admin user. Keeps the image's names in other repositories, because they may
+    /// belong to other stacks. An image is removed if it has no name left.
     pub(super) async fn remove_only_names(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let mut names = self.list_names().await?;
         let mut removed = RemovedImages::default();
@@ -290,7 +306,8 @@ impl<'a> SharedImages<'a> {
         Ok(removed)
     }
 
-    /// Deletes the tags for names and for the id of an image, and adds them to `removed`.
+    /// Deletes the registry's tags for `names`, and the tag for the id of `image` if it is given. Records
+    /// them in `removed`.
     async fn delete(
         &self,
         names: Vec<ImageName>,
@@ -313,8 +330,9 @@ impl<'a> SharedImages<'a> {
         Ok(())
     }
 
-    /// Returns the stored names of the images to save, each with the name for the archive. A name without a
-    /// tag means all tags of the repository.
+    /// Finds the images for `docker save`. Returns the stored name of each, and the name that it gets in the
+    /// archive, which is `None` if it was not requested by a tag. A name without a tag means all tags of the
+    /// repository.
     pub(super) async fn find_for_archive(
         &self,
         text: &str,
@@ -340,15 +358,29 @@ impl<'a> SharedImages<'a> {
 /// Removes `name` of the image with this manifest from `names`, and returns the removed names. If it was the
 /// image's last tag in its repository, also removes the `REPOSITORY@DIGEST` names that pulls have added.
 fn take_name(names: &mut Vec<NamedManifest>, name: &ImageName, manifest: &str) -> Vec<ImageName> {
-    let is_related =
-        |(other, its_manifest): &NamedManifest| its_manifest == manifest && other.is_same_repository(name);
-    let has_other_tag =
-        names.iter().any(|other| is_related(other) && other.0 != *name && other.0.tag().is_some());
-    let is_taken = |other: &mut NamedManifest| is_related(other) && (!has_other_tag || other.0 == *name);
-    names.extract_if(.., is_taken).map(|(name, _)| name).collect()
+    let has_other_tag = names.iter().any(|(other, other_manifest)| {
+        other_manifest == manifest && other.is_same_repository(name) && other != name && other.tag().is_some()
+    });
+    if has_other_tag {
+        take_names_if(names, manifest, |other| other == name)
+    } else {
+        take_names_if(names, manifest, |other| other.is_same_repository(name))
+    }
 }
 
-/// Returns whether an image name contains a tag or a digest.
+/// Removes the names that refer to `manifest` and satisfy `is_taken` from `names`, and returns them.
+fn take_names_if(
+    names: &mut Vec<NamedManifest>,
+    manifest: &str,
+    is_taken: impl Fn(&ImageName) -> bool,
+) -> Vec<ImageName> {
+    let taken =
+        names.extract_if(.., |(name, its_manifest)| its_manifest.as_str() == manifest && is_taken(name));
+    taken.map(|(name, _)| name).collect()
+}
+
+/// Returns whether an image name contains a tag or a digest. The colon of a port, as in `host:5000/web`, does
+/// not count.
 pub(super) fn has_reference(name: &str) -> bool {
     name.contains('@') || name.rsplit('/').next().is_some_and(|last| last.contains(':'))
 }

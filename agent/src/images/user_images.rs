@@ -4,7 +4,7 @@
 //! cluster's endpoint manages cluster-wide images, which are stored in the cluster's registry (`shared`).
 //! [`UserImages`] offers the same operations for both. A parameter `text` is a name or an id as a user typed
 //! it. The node's store keeps an untagged image under a name that is made from its digest
-//! (`build_placeholder_name`).
+//! (`build_placeholder_name`). *Pins* protect blobs from garbage collection until they are dropped.
 
 use std::sync::Arc;
 
@@ -78,21 +78,21 @@ impl<'a> UserImages<'a> {
         Ok(all)
     }
 
-    /// Gives a new image its names, which replace the name under which this node has stored it. Without
-    /// names, users find the image only by its id.
+    /// Gives a new image its names. They replace `image.name`, under which this node has stored it so far.
+    /// Without names, users find the image only by its id.
     pub(crate) async fn add(&self, image: &Arc<ImageRecord>, names: &[ImageName]) -> ImageResult {
-        let removes_stored_name = if let Some(shared) = &self.shared {
+        if let Some(shared) = &self.shared {
             shared.add(image, names).await?;
-            true
-        } else {
-            let placeholder = [build_placeholder_name(image.manifest.digest)];
-            let names = if names.is_empty() { placeholder.as_slice() } else { names };
-            for name in names {
-                self.images.add_name(image, name).await?;
-            }
-            !names.contains(&image.name)
-        };
-        if removes_stored_name {
+            // The image is in the cluster's registry now, so this node does not keep it.
+            self.images.remove(&image.name).await?;
+            return Ok(());
+        }
+        let placeholder = [build_placeholder_name(image.manifest.digest)];
+        let names = if names.is_empty() { placeholder.as_slice() } else { names };
+        for name in names {
+            self.images.add_name(image, name).await?;
+        }
+        if !names.contains(&image.name) {
             self.images.remove(&image.name).await?;
         }
         Ok(())
@@ -111,8 +111,11 @@ impl<'a> UserImages<'a> {
         self.find(&name.to_string()).await
     }
 
-    /// Removes names, and images with all their names. An image is deleted with its last name, unless a root
-    /// filesystem needs it.
+    /// Removes names or images, as `docker rmi` does. On a node, each text has one of three outcomes:
+    ///
+    /// * It is one of several tags of an image: only this tag is removed.
+    /// * Otherwise, if a container's root filesystem uses the image: the image loses all its tags, but stays.
+    /// * Otherwise, the image is deleted.
     pub(crate) async fn remove(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         if let Some(shared) = &self.shared {
             return shared.remove(texts).await;
@@ -123,7 +126,6 @@ impl<'a> UserImages<'a> {
         for text in texts {
             let image = self.images.find_local(text)?;
             let tags: Vec<ImageName> = image.tags().cloned().collect();
-            // One of several names is removed alone.
             let single_name =
                 text.parse::<ImageName>().ok().filter(|name| tags.len() > 1 && tags.contains(name));
             if let Some(name) = single_name {
@@ -133,7 +135,8 @@ impl<'a> UserImages<'a> {
             }
             removed.untagged.extend(tags.iter().map(ImageName::familiar));
             if layers_in_use.contains(&image.record.chain_ids) {
-                // Its containers refer to the image by its digest, and need it when they start again.
+                // The containers refer to the image by its digest, and need it when they start again. So it
+                // is kept as an untagged image.
                 self.images
                     .add_name(&image.record, &build_placeholder_name(image.record.manifest.digest))
                     .await?;
@@ -145,7 +148,7 @@ impl<'a> UserImages<'a> {
             }
         }
         if !removed.deleted.is_empty() {
-            // The empty list means that no manifests without a name are in use.
+            // `gc` takes a list of manifests to keep although they have no name. There are none here.
             removed.freed = self.images.gc(Vec::new()).await?.bytes;
         }
         Ok(removed)
@@ -202,7 +205,8 @@ impl<'a> UserImages<'a> {
         options: &PullOptions,
     ) -> ImageResult {
         let previous = self.images.get(name);
-        // The content must stay until the previous image is stored without its name.
+        // The pull takes the name from the previous image, so its content is pinned until `keep_unnamed` has
+        // stored it as an untagged image.
         let pins = self.images.new_pins();
         pins.add(previous.iter().flat_map(|image| image.blobs().chain(image.chain_ids.iter().copied())));
         let pulled = self.images.pull(name, platform, options).await?;
@@ -275,18 +279,16 @@ impl<'a> UserImages<'a> {
         find_remote(self.images, name, credentials.as_ref()).await
     }
 
-    /// Returns images for an archive, with their names there. The node pulls them if necessary. A name
-    /// without a tag means all tags of the repository. An image that was requested by its id gets no name.
+    /// Returns the images for `docker save`, each with its name in the archive. Cluster-wide images are
+    /// pulled to this node first. A name without a tag means all tags of the repository. An image that was
+    /// requested by its id counts as untagged.
     pub(crate) async fn collect(&self, text: &str) -> ImageResult<Vec<(ImageName, Arc<ImageRecord>)>> {
+        let Some(shared) = &self.shared else { return self.collect_local(text) };
         let mut found = Vec::new();
-        if let Some(shared) = &self.shared {
-            for (stored, name) in shared.find_for_archive(text).await? {
-                let options = PullOptions { policy: PullPolicy::Always, ..PullOptions::default() };
-                let image = self.images.pull(&stored, &Platform::host(), &options).await?;
-                found.push((name.unwrap_or_else(|| build_placeholder_name(image.manifest.digest)), image));
-            }
-        } else {
-            found = self.collect_local(text)?;
+        for (stored, name) in shared.find_for_archive(text).await? {
+            let options = PullOptions { policy: PullPolicy::Always, ..PullOptions::default() };
+            let image = self.images.pull(&stored, &Platform::host(), &options).await?;
+            found.push((name.unwrap_or_else(|| build_placeholder_name(image.manifest.digest)), image));
         }
         Ok(found)
     }

@@ -4,6 +4,10 @@
 //! reports each layer that it has stored, so that the leader can direct other nodes to it. A question lists
 //! the neighbours that have failed for the blob. If the leader names no neighbour, the pull falls back to the
 //! registry.
+//!
+//! If a neighbour cannot be reached directly, the leader *relays* the blob. Each answer has a *ticket*, which
+//! authorizes the download from that neighbour. The image store drives the pull through the trait
+//! `Neighbours`, and calls `open` again after each neighbour that has failed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +32,8 @@ use wharf_proto::v1::{
 use super::timeouts::MinThroughput;
 use super::{NodeNeighbours, build_key, transfer};
 
-/// Number of neighbours that are tried for one blob: directly, and again through the leader.
+/// Number of direct downloads that may fail for one blob before only relayed ones are tried. The same number
+/// of relayed downloads may fail before the pull stops asking for the blob.
 const MAX_ATTEMPTS: usize = 4;
 /// Longest time for an answer of the leader, including an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,22 +45,23 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// State of one pull's downloads from neighbours.
 pub(super) struct PullNeighbours {
     node: Arc<NodeNeighbours>,
-    /// Name as it is written in the task, which the leader compares.
+    /// Name of the image as it is written in the task. The leader compares it with the images of its tasks.
     name_in_task: String,
     name: ImageName,
     /// Sending half of the call to the leader. The call starts with the first question, so a pull without
     /// downloads makes no call.
-    news: Mutex<Option<mpsc::UnboundedSender<PullNews>>>,
+    to_leader: Mutex<Option<mpsc::UnboundedSender<PullNews>>>,
     /// Receiving half of the call to the leader. The lock is held from a question until its answer.
     answers: tokio::sync::Mutex<Option<Streaming<FoundNeighbour>>>,
     /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
     has_given_up: AtomicBool,
-    /// Latest source of each blob.
+    /// Neighbour from which each blob was last requested. A complaint about the blob goes to this neighbour.
     sources: Mutex<HashMap<Digest, BlobNeighbour>>,
 }
 
 /// Neighbour that the leader has named for a blob.
 struct BlobNeighbour {
+    /// Answer of the leader. Its `address` is empty if the leader has to relay the blob.
     found: FoundNeighbour,
     leader: Channel,
     blob: Option<ImageBlob>,
@@ -67,7 +73,7 @@ impl PullNeighbours {
             node,
             name_in_task,
             name,
-            news: Mutex::default(),
+            to_leader: Mutex::default(),
             answers: tokio::sync::Mutex::default(),
             has_given_up: AtomicBool::new(false),
             sources: Mutex::default(),
@@ -77,6 +83,8 @@ impl PullNeighbours {
     /// Asks the leader for a neighbour, and requests the blob from it. Returns `None` if there is no
     /// neighbour.
     async fn find_and_open(&self, request: &NeighbourRequest) -> Option<(Neighbour, BlobChunks)> {
+        // If the registry is unreachable, only neighbours are left, so the leader is asked even after a
+        // failure.
         if !request.lacks_registry && self.has_given_up.load(Ordering::Relaxed) {
             return None;
         }
@@ -86,6 +94,7 @@ impl PullNeighbours {
             self.has_given_up.store(true, Ordering::Relaxed);
             return None;
         };
+        // The leader knows no further neighbour with this blob.
         if found.node.is_empty() {
             return None;
         }
@@ -133,28 +142,30 @@ impl PullNeighbours {
     async fn complain(&self, digest: Digest) {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
-        // The pull continues whatever the answer is. An older agent sends the blob again.
+        // The pull continues whatever the answer is. An older agent does not know complaints, and sends the
+        // blob again, so only the first message is awaited.
         let _ = self.request_blob(&source, &complaint, MinThroughput::COMPLETE_BLOB).next().await;
     }
 
-    /// Builds the request for a neighbour. Returns `None` if too many transfers through the leader have
-    /// failed.
+    /// Builds the question to the leader. Returns `None` if too many relayed downloads have failed.
     fn build_question(&self, request: &NeighbourRequest) -> Option<FindNeighbour> {
-        let list_failed = |is_relayed: bool| -> Vec<String> {
-            let failed = request.failed.iter().filter(|neighbour| neighbour.is_relayed == is_relayed);
-            failed.map(|neighbour| neighbour.id.clone()).collect()
-        };
-        let mut failed = list_failed(false);
-        let failed_relayed = list_failed(true);
+        let mut failed_directly = Vec::new();
+        let mut failed_relayed = Vec::new();
+        for neighbour in &request.failed {
+            let list = if neighbour.is_relayed { &mut failed_relayed } else { &mut failed_directly };
+            list.push(neighbour.id.clone());
+        }
         if failed_relayed.len() >= MAX_ATTEMPTS {
             return None;
         }
         // `None` means that a firewall seems to block the ports of all nodes.
         let unreachable_nodes = self.node.unreachable_nodes.lock().list(Instant::now());
-        // An isolated node cannot connect to neighbours. It still asks, because other nodes may be able to
-        // download the layer from it.
-        let is_isolated = unreachable_nodes.is_none() || failed.len() >= MAX_ATTEMPTS;
-        failed.extend(unreachable_nodes.unwrap_or_default());
+        // An isolated node makes no direct connections to neighbours. It still asks, because other nodes may
+        // be able to download the layer from it.
+        let is_isolated = unreachable_nodes.is_none() || failed_directly.len() >= MAX_ATTEMPTS;
+        // Nodes whose port has timed out recently count as failed, so that this node does not wait for them
+        // again.
+        failed_directly.extend(unreachable_nodes.unwrap_or_default());
         let blob = ImageBlob {
             image: self.name_in_task.clone(),
             target: request.target.to_string(),
@@ -166,19 +177,20 @@ impl PullNeighbours {
             is_layer: request.is_layer,
             lacks_registry: request.lacks_registry,
             is_isolated,
-            failed,
+            failed: failed_directly,
             failed_relayed,
         })
     }
 
     /// Asks the current leader, and the next one if it is lost. Returns the answer and the connection on
-    /// which it came.
+    /// which it came. Returns `None` if no leader appears, or if the leader refuses the question.
     async fn ask_until_answered(&self, question: &FindNeighbour) -> Option<(FoundNeighbour, Channel)> {
         let mut answers = self.answers.lock().await;
         let mut leader = self.node.leader.subscribe();
         loop {
             let channel = NodeNeighbours::wait_for_leader(&mut leader).await?;
-            // The call is put back only after its answer, so that no later question gets this answer.
+            // The call is taken out of `answers`, and put back only after its answer. So if the wait is
+            // cancelled, the call is dropped, and no later question receives this answer.
             let answered = tokio::select! {
                 answered = self.ask(channel.clone(), answers.take(), question.clone()) => answered,
                 _ = leader.changed() => continue,
@@ -219,7 +231,7 @@ impl PullNeighbours {
             call
         } else {
             let (sender, queue) = mpsc::unbounded_channel();
-            *self.news.lock() = Some(sender);
+            *self.to_leader.lock() = Some(sender);
             self.send(News::Find(question));
             let mut client = NeighbourApiClient::new(leader);
             client.follow_pull(UnboundedReceiverStream::new(queue)).await?.into_inner()
@@ -230,12 +242,14 @@ impl PullNeighbours {
     }
 
     fn send(&self, news: News) {
-        if let Some(sender) = &*self.news.lock() {
+        if let Some(sender) = &*self.to_leader.lock() {
             // If the call has ended, the next question notices that.
             let _ = sender.send(PullNews { news: Some(news) });
         }
     }
 
+    /// Asks the leader which digest the cluster knows for the image's tag. Used if the registry does not
+    /// answer.
     async fn ask_for_digest(&self) -> Option<Digest> {
         let leader = NodeNeighbours::wait_for_leader(&mut self.node.leader.subscribe()).await?;
         let mut client = NeighbourApiClient::new(leader);
@@ -264,11 +278,14 @@ impl Neighbours for PullNeighbours {
     }
 
     fn report_image(&self, image: &ImageRecord) {
-        // The new offer is sent through the session, and may arrive after the end of the call.
+        // The session also tells the leader of this node's new image, but that message may arrive after the
+        // end of the call. So the call reports the image, too.
         self.send(News::StoredImage(build_key(&image.name, &image.target, &image.manifest.digest)));
-        *self.news.lock() = None;
+        // Dropping the sender ends this node's half of the call.
+        *self.to_leader.lock() = None;
         if let Some(mut call) = self.answers.try_lock().ok().and_then(|mut answers| answers.take()) {
-            // Dropping the call would cancel it, possibly before the leader has read the message.
+            // Dropping the call would cancel it, possibly before the leader has read the message. So it is
+            // kept open in the background until the leader ends it.
             tokio::spawn(async move { timeout(LEADER_TIMEOUT, call.message()).await.is_ok() });
         }
     }

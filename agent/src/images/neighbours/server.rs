@@ -1,8 +1,9 @@
 //! Server side of the peer-to-peer distribution of images: sends blobs to other nodes.
 //!
 //! A node connects with mutual TLS and sends one `BlobRequest`. The request must contain a ticket, with which
-//! the leader has authorized this node to read this blob. For a node that cannot reach the port, the leader
-//! requests the blob and relays it. The port also accepts the links that replicate volumes (`links`).
+//! the leader has authorized the requesting node to read this blob. For a node that cannot reach the port,
+//! the leader requests the blob and relays it. The port also accepts the connections that replicate volumes,
+//! which are called links (`links.rs`).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -78,11 +79,14 @@ impl NodeNeighbours {
         }
     }
 
+    /// Serves one connection of another agent: sends the requested blob, or hands a link to its handler.
     async fn answer(&self, connection: ServerStream, transfers: &Semaphore) -> Result<()> {
         let reader = connection.peer().require(&[Role::Agent])?.id.clone();
         let mut frames = split_into_frames(connection);
         let request = timeout(READER_TIMEOUT, frames.next()).await?.context("it has sent no request")??;
         let request = BlobRequest::decode(&request[..])?;
+        // A request that names a group of volumes opens a link. It needs no ticket, because the handler
+        // authorizes the other node itself.
         if let Some(handler) = self.link_handler.get()
             && !request.standby_unit.is_empty()
         {
@@ -99,7 +103,8 @@ impl NodeNeighbours {
         Ok(timeout(READER_TIMEOUT, frames.into_inner().shutdown()).await??)
     }
 
-    /// Sends a blob in a stream that the leader has requested for another node.
+    /// Sends a blob in a stream that the leader has requested for another node. The ticket is not checked,
+    /// because the request comes from the leader itself.
     pub(crate) async fn send_to_leader(
         &self,
         request: &BlobRequest,

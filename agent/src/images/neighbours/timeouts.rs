@@ -16,7 +16,9 @@ pub(super) struct MinThroughput {
     /// The neighbour has to send this number of bytes within `window`, again and again.
     minimum: usize,
     window: Duration,
+    /// Bytes that were received in the current window.
     received: usize,
+    /// Time that was spent waiting in the current window.
     waited: Duration,
 }
 
@@ -38,7 +40,8 @@ impl MinThroughput {
         self.window.saturating_sub(self.waited)
     }
 
-    /// Counts bytes, and the time until they came. Returns whether the neighbour is fast enough.
+    /// Counts received bytes, and the time spent waiting for them. Starts a new window once the minimum is
+    /// reached. Returns whether the neighbour is fast enough.
     pub(super) fn count(&mut self, bytes: usize, waited: Duration) -> bool {
         self.received += bytes;
         self.waited += waited;

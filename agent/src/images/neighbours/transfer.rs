@@ -1,4 +1,5 @@
-//! Reads a blob from another node, directly or through the leader.
+//! Reads a blob of an image from another node (a neighbour), directly or through the leader. The returned
+//! streams connect when they are first polled, and fail if the neighbour is too slow.
 
 use std::io;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ pub(super) fn read_directly(
             )));
         };
         let tcp = tcp.map_err(|error| io::Error::other(format!("cannot connect to {address}: {error}")))?;
+        // A successful connection shows that no firewall blocks all nodes, so the skipped nodes are tried
+        // again.
         this_node.unreachable_nodes.lock().clear();
         let mut frames =
             split_into_frames(secure_node_connection(tcp, node, this_node.credentials.clone()).await?);
@@ -77,7 +80,7 @@ pub(super) fn read_through_leader(
     require_throughput(chunks.boxed(), min_throughput, Duration::MAX)
 }
 
-/// Lets a stream fail when it is too slow.
+/// Returns a stream that fails if `chunks` falls below `min_throughput`, or yields nothing for `max_silence`.
 fn require_throughput(
     chunks: BlobChunks,
     min_throughput: MinThroughput,
@@ -85,14 +88,15 @@ fn require_throughput(
 ) -> BlobChunks {
     let next = move |(mut chunks, mut min_throughput): (BlobChunks, MinThroughput)| async move {
         let start = Instant::now();
-        match timeout(min_throughput.get_remaining_time().min(max_silence), chunks.next()).await {
-            Ok(None) => Ok(None),
-            Ok(Some(Err(error))) => Err(error),
-            Ok(Some(Ok(chunk))) if min_throughput.count(chunk.len(), start.elapsed()) => {
-                Ok(Some((chunk, (chunks, min_throughput))))
-            }
-            Ok(Some(Ok(_))) | Err(_) => Err(io::Error::other("it is too slow")),
-        }
+        let too_slow = || io::Error::other("it is too slow");
+        let time_limit = min_throughput.get_remaining_time().min(max_silence);
+        let chunk = match timeout(time_limit, chunks.next()).await {
+            Ok(Some(chunk)) => chunk?,
+            Ok(None) => return Ok(None),
+            Err(_) => return Err(too_slow()),
+        };
+        let is_fast_enough = min_throughput.count(chunk.len(), start.elapsed());
+        if is_fast_enough { Ok(Some((chunk, (chunks, min_throughput)))) } else { Err(too_slow()) }
     };
     stream::try_unfold((chunks, min_throughput), next).boxed()
 }
