@@ -5,8 +5,9 @@
 //! * A standalone container can be started many times. A client that connects while it is stopped is
 //!   registered with the worker, which attaches the client at the next start.
 //!
-//! In both cases, the client receives `Begun`, then the output, and finally the exit code. An *owner*
-//! (`AttachOptions::owner`) is a client that must not miss any output, such as `wharf run`.
+//! In both cases, the client receives the frame `Begun`, then the output, and finally the exit code. An
+//! *owner* (`AttachOptions::owner`) is a client that must not miss any output, such as `wharf run`: the
+//! container's output waits for it, and the container's input ends with its input.
 
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ pub(super) async fn attach(
         let options = AttachOptions { input, owner: true, shares_input: !request.owner, more_follow: false };
         return attach_to_container(task_handle, terminal, options, client, sender).await;
     }
-    if let Some(status) = wait_for_start(task_handle, sender).await {
+    let status = wait_for_start_or_end(task_handle, sender).await;
+    if status.state.is_final() {
         return describe_end(task_handle, status);
     }
     let options = AttachOptions { input, owner: request.owner, ..AttachOptions::default() };
@@ -71,8 +73,8 @@ async fn attach_to_container(
     let worker = task_handle.worker;
     let registration = worker.register_client(task_handle.task, options);
     let registration = registration.ok_or_else(|| task_handle.request_refusal(&RequestError::Removed))?;
-    // This is checked after the registration, so that the client learns of a creation that fails at this
-    // moment.
+    // The status is checked after the registration. In the other order, the container's creation could fail
+    // between the two steps, and the client would not learn of it.
     if let Some(status) = worker.status(task_handle.task) {
         if status.state.is_final() {
             return Err(task_handle.request_refusal(&RequestError::NotCreated(status.message)));
@@ -92,7 +94,8 @@ async fn attach_to_container(
             streams
         }
         Registration::Waiting(start) => {
-            // The client may request the start as soon as it receives this.
+            // `Begun` is sent before the wait, because the client may request the start only after receiving
+            // it.
             send_begun(task_handle, terminal, options, sender).await;
             match start.await {
                 Ok(Ok(streams)) => streams,
@@ -124,8 +127,9 @@ async fn forward(streams: Streams, client: &mut ClientFrames, sender: &FrameSend
     Ok(Ended { code, message: String::new() })
 }
 
-/// Waits until the task has started. Returns its status if it has already ended.
-async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> Option<Status> {
+/// Waits until the task has started or ended, and returns its status. Meanwhile, sends the client each new
+/// status message, such as the progress of a pull.
+async fn wait_for_start_or_end(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> Status {
     let worker = task_handle.worker;
     let task = task_handle.task;
     let mut last_message = String::new();
@@ -136,7 +140,7 @@ async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> O
             (has_started || status.state.is_final()).then_some(status)
         };
         if let Ok(status) = tokio::time::timeout(MESSAGE_DELAY, worker.wait_until(started_or_ended)).await {
-            return status.state.is_final().then_some(status);
+            return status;
         }
         let message = worker.status(task).map(|status| status.message).unwrap_or_default();
         if !message.is_empty() && message != last_message {
@@ -150,6 +154,8 @@ async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> O
 /// Returns the outcome for a task that ended before the client was attached. A command that could not be
 /// started has an exit code, too, as in Docker.
 fn describe_end(task_handle: &TaskHandle<'_>, status: Status) -> InteractionResult {
+    // The status has only the text of the error. If that text is exactly the message for a missing or
+    // non-executable command, the client gets Docker's exit code for it.
     if let Some(error) = CommandError::find(&status.message)
         && error.to_string() == status.message
     {
@@ -164,15 +170,18 @@ fn describe_end(task_handle: &TaskHandle<'_>, status: Status) -> InteractionResu
     ))
 }
 
-/// Handles a container that ended just before its client was attached.
+/// Handles a container that ended just before its client was attached: waits for the task's final status, and
+/// returns its outcome.
 async fn handle_missed_end(task_handle: &TaskHandle<'_>) -> InteractionResult {
     let worker = task_handle.worker;
-    let has_ended_or_is_removed = || match worker.status(task_handle.task) {
-        Some(status) if !status.state.is_final() => None,
-        final_status => Some(final_status),
+    // `wait_until` waits for the closure to return `Some`.
+    let find_outcome = || match worker.status(task_handle.task) {
+        Some(status) if status.state.is_final() => Some(Ok(status)),
+        Some(_) => None,
+        None => Some(Err(RequestError::Removed)),
     };
-    match worker.wait_until(has_ended_or_is_removed).await {
-        Some(status) => describe_end(task_handle, status),
-        None => Err(task_handle.request_refusal(&RequestError::Removed)),
+    match worker.wait_until(find_outcome).await {
+        Ok(status) => describe_end(task_handle, status),
+        Err(error) => Err(task_handle.request_refusal(&error)),
     }
 }

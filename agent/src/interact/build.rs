@@ -34,7 +34,7 @@ use super::{InteractionResult, invalid_request, refusal, run_blocking};
 /// Largest number of platforms of an image. They are built in parallel.
 const MAX_PLATFORMS: usize = 16;
 
-/// Builds an image for a client.
+/// Builds an image for a client. `limits` says which image names the user may write.
 pub(super) async fn build(
     builder: &Builder,
     limits: Limits<'_>,
@@ -50,27 +50,32 @@ pub(super) async fn build(
     let dockerfile = Dockerfile::parse(&request.dockerfile).map_err(|e| invalid_dockerfile(&e))?;
     let (graph, other_platforms) = create_graphs(&dockerfile, &request)?;
     let names = parse_names(&request.names)?;
-    let [name, ..] = names.as_slice() else {
+    let [first_name, other_names @ ..] = names.as_slice() else {
         return Err(refusal(Code::InvalidArgument, "the image has no name"));
     };
     let cache_to = parse_names(request.cache_to.as_slice())?.pop();
     if request.output == wire::ImageOutput::Push {
-        names.iter().try_for_each(|name| limits.check_write(name))?;
+        for name in &names {
+            limits.check_write(name)?;
+        }
     }
     if let Some(cache_name) = &cache_to {
         limits.check_write(cache_name)?;
     }
-    // The node stores the image under its names only if the user may write all of them. Even without a push,
-    // tasks on this node would run the stored image instead of the image in the name's registry.
+    // The node stores the image under its names only if the user may write all of them. This also applies
+    // without a push, because tasks on this node would run the stored image instead of the one in the
+    // registry.
     let keeps_names = names.iter().all(|name| limits.may_write(name));
-    let stored_name = if keeps_names { name.clone() } else { create_temporary_name() };
-    // Commands of the build can use SSH agents of the client. `messages` carry this traffic to the client.
-    let (ssh, messages) = SshAgents::new(request.ssh.iter().cloned());
-    let (context, contexts) = connection.receive_contexts(builder, request.contexts.keys()).await?;
+    let stored_name = if keeps_names { first_name.clone() } else { create_temporary_name() };
+    // Commands of the build can use SSH agents of the client. `ssh_messages` has their traffic for the
+    // client.
+    let (ssh, ssh_messages) = SshAgents::new(request.ssh.iter().cloned());
+    let (main_context, additional_contexts) =
+        connection.receive_contexts(builder, request.contexts.keys()).await?;
     let spec = BuildSpec {
         graph,
-        context,
-        contexts,
+        context: main_context,
+        contexts: additional_contexts,
         name: stored_name.clone(),
         labels: request.labels.clone(),
         secrets: request.secrets.clone(),
@@ -85,10 +90,10 @@ pub(super) async fn build(
         cache_to: cache_to.map(|name| CacheExport { name, mode: request.cache_mode }),
         limits: limits.for_build(),
     };
-    let built = run_build(builder, spec, other_platforms, messages, &mut connection).await?;
+    let built = run_build(builder, spec, other_platforms, ssh_messages, &mut connection).await?;
     if keeps_names {
-        for other in &names[1..] {
-            builder.images().tag(name, other).await.map_err(precondition_failed)?;
+        for other in other_names {
+            builder.images().tag(first_name, other).await.map_err(precondition_failed)?;
         }
     } else {
         // Removing the temporary name deletes no layers, because `built` pins them.
@@ -134,8 +139,8 @@ fn create_graphs(
 
 fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
     let cause = Cause { line: Some(error.line as u64), ..Cause::default() };
-    // A Git deployment does not retry a commit after `InvalidArgument`, so a transient error gets another
-    // code.
+    // When the cluster deploys from Git, it does not retry a commit whose build has failed with
+    // `InvalidArgument`. So a transient error gets another code.
     let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };
     Refusal { cause: Some(cause), ..refusal }
 }
@@ -175,8 +180,8 @@ impl BuildConnection<'_> {
             }
             match self.client.next().await {
                 Ok(Some(client_frame::Frame::Input(bytes))) => self.decoder.push(&bytes),
-                // Terminal sizes and signals have no effect, and `Message::EndOfEntries` marks the end of a
-                // list.
+                // Other frames, such as terminal sizes, signals and the end of input, mean nothing to a
+                // build.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(refusal(Code::Cancelled, "the client has disconnected")),
                 Err(error) => return Err(invalid_request(&error)),
@@ -194,7 +199,41 @@ impl BuildConnection<'_> {
         Ok(())
     }
 
-    /// Receives the file lists of all build contexts, and the files that this node does not have.
+    /// Receives the file lists of all build contexts. Returns the list of the main context, which comes
+    /// first. The other lists are added to `additional`, whose keys are the names that the client may use.
+    async fn receive_file_lists(
+        &mut self,
+        additional: &mut BTreeMap<String, Vec<Entry>>,
+    ) -> Result<Vec<Entry>, Refusal> {
+        let mut main: Vec<Entry> = Vec::new();
+        let mut current_list = &mut main;
+        let mut total_entries = 0;
+        loop {
+            match self.next().await? {
+                Message::Entries(entries) => {
+                    total_entries += entries.len();
+                    current_list.extend(entries);
+                }
+                // The next entries belong to the additional build context with this name.
+                Message::Context(name) => {
+                    let unknown =
+                        || refusal(Code::InvalidArgument, format!("unknown build context {name:.200?}"));
+                    current_list = additional.get_mut(&name).ok_or_else(unknown)?;
+                }
+                Message::EndOfEntries => break,
+                _ => {
+                    return Err(refusal(Code::InvalidArgument, "unexpected message in the list of files"));
+                }
+            }
+            if total_entries > MAX_FILES {
+                return Err(invalid_request(&ManifestError::TooManyFiles));
+            }
+        }
+        Ok(main)
+    }
+
+    /// Receives the file lists of all build contexts, and then the files that this node does not have.
+    /// Returns the main context, and the additional contexts with these `names`.
     async fn receive_contexts(
         &mut self,
         builder: &Builder,
@@ -202,30 +241,9 @@ impl BuildConnection<'_> {
     ) -> Result<(ContextManifest, BTreeMap<String, ContextManifest>), Refusal> {
         let mut additional_entries: BTreeMap<String, Vec<Entry>> =
             names.map(|name| (name.clone(), Vec::new())).collect();
-        let mut main_entries: Vec<Entry> = Vec::new();
-        let mut entries = &mut main_entries;
-        let mut count = 0;
-        loop {
-            match self.next().await? {
-                Message::Entries(more) => {
-                    count += more.len();
-                    entries.extend(more);
-                }
-                // The next entries belong to the additional build context with this name.
-                Message::Context(name) => {
-                    let unknown =
-                        || refusal(Code::InvalidArgument, format!("unknown build context {name:.200?}"));
-                    entries = additional_entries.get_mut(&name).ok_or_else(unknown)?;
-                }
-                Message::EndOfEntries => break,
-                _ => {
-                    return Err(refusal(Code::InvalidArgument, "unexpected message in the list of files"));
-                }
-            }
-            if count > MAX_FILES {
-                return Err(invalid_request(&ManifestError::TooManyFiles));
-            }
-        }
+        let main_entries = self.receive_file_lists(&mut additional_entries).await?;
+
+        // Validate the lists, and find the digest and size of each file that the node's file store lacks.
         let files = builder.files().clone();
         let (main, additional, missing) = run_blocking(move || {
             let manifest = |entries| ContextManifest::new(entries).map_err(|e| invalid_request(&e));
@@ -240,6 +258,7 @@ impl BuildConnection<'_> {
             Ok((main, additional, missing))
         })
         .await?;
+        // Request the missing files. The client sends them in the same order.
         let digests: Vec<Digest> = missing.iter().map(|(digest, _)| *digest).collect();
         for batch in digests.chunks(BATCH_SIZE) {
             self.send_message(&Message::MissingContents(batch.to_vec())).await?;
@@ -361,8 +380,10 @@ async fn send_chunks(
         while let Some(chunk) = chunks.recv().await {
             connection.send_message(&Message::Data(chunk.into())).await?;
         }
-        Ok(())
+        Ok::<(), Refusal>(())
     };
     let (result, sent) = futures::join!(work, sending);
-    sent.and(result)
+    // If both have failed, the error of sending is returned.
+    sent?;
+    result
 }

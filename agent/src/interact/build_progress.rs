@@ -23,8 +23,9 @@ pub(super) trait BuildClient {
     fn convert_error(error: BuildError) -> Self::Error;
 }
 
-/// Runs the build, with `others` for further platforms. `to_ssh_agents` is the channel of `spec.ssh`. An
-/// error of the client, such as a lost connection, cancels the build.
+/// Runs the build. `others` has the graphs for further platforms. `to_ssh_agents` yields the messages that
+/// the build's commands send to the client's SSH agents through `spec.ssh`. An error of the client, such as a
+/// lost connection, cancels the build.
 pub(super) async fn run_build<C: BuildClient>(
     builder: &Builder,
     spec: BuildSpec,
@@ -53,6 +54,7 @@ pub(super) async fn run_build<C: BuildClient>(
         };
         client.send(message).await?;
     };
+    // The build may have queued its last events just before it ended.
     while let Ok(event) = queue.try_recv() {
         client.send(Message::Event(event)).await?;
     }

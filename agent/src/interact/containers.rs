@@ -1,5 +1,9 @@
 //! Starts, stops and changes standalone containers, and waits for their exit: `docker start`, `stop`,
 //! `restart`, `update`, `wait` and `checkpoint`.
+//!
+//! Each public function serves one request of a client, and returns either `Ended`, with an exit code and a
+//! message, or a `Refusal`. Most of them first wait until the controllers have stored the container's new
+//! state, so that a following `docker ps` shows it.
 
 use std::time::Duration;
 
@@ -25,7 +29,7 @@ const RUNNING: &str = "running";
 pub(super) const EXITED: &str = "exited";
 /// Grace period of a container that is never killed: a hundred years.
 const UNLIMITED: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
-/// Longest time until the controllers have stored a new state.
+/// Longest wait for the controllers to store a new state.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a change of a container's networks.
 const NETWORKS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,6 +120,7 @@ pub(super) async fn stop(task_handle: &TaskHandle<'_>, request: StopContainer) -
     Ok(Ended { code: 0, message: message.to_owned() })
 }
 
+/// Converts a request to stop. `None` in the result means the container's own stop signal or grace period.
 pub(super) fn stop_options(request: &StopContainer) -> StopOptions {
     StopOptions {
         signal: Some(request.signal).filter(|signal| *signal != 0),
@@ -124,7 +129,8 @@ pub(super) fn stop_options(request: &StopContainer) -> StopOptions {
     }
 }
 
-/// Waits for the next exit, and returns its code.
+/// Waits for the next exit, and returns its code. With `only_if_running`, a container that does not run
+/// returns its last exit code at once.
 pub(super) async fn wait(
     task_handle: &TaskHandle<'_>,
     request: WaitContainer,
@@ -134,13 +140,14 @@ pub(super) async fn wait(
     let task = task_handle.task;
     let exits = worker.subscribe_exits(task);
     let mut exits = exits.ok_or_else(|| task_handle.request_refusal(&RequestError::Removed))?;
-    // An exit is announced after the status has changed, so that either this status or `exits` shows it.
+    // The worker changes the status first, and announces the exit afterwards. The status is read after the
+    // subscription, so every exit shows in this status or in `exits`.
     let status = worker.status(task);
     let last_exit = status.as_ref().and_then(|status| status.exit);
     // Tells the client that it will not miss an exit from now on. The caller notices if the client has
     // disconnected.
     let _ = sender.send(Frame::Begun(task_handle.create_begun())).await;
-    // The final status of a container that is being removed has no exit.
+    // The final status of a container that is being removed has no exit, so the last announced code is used.
     let last_code = last_exit.map_or_else(|| *exits.borrow(), |exit| exit.code);
     let phase = status.and_then(|status| status.container).map(|record| record.state.phase);
     let is_running = matches!(phase, Some(ContainerPhase::Running | ContainerPhase::Restarting));
@@ -190,9 +197,11 @@ impl TaskHandle<'_> {
     /// changed.
     async fn wait_for_networks(&self, known: Option<KnownNetworks>) {
         let Some(KnownNetworks { addresses: mut expected }) = known else { return };
-        // Containers are in this network because of their ports, which do not change.
+        // A container is in the ingress network because of its ports, which never change. So this network is
+        // left out of the comparison.
         expected.remove(INGRESS_NETWORK);
         let has_expected = || {
+            // If the task is gone or its spec is invalid, there is nothing to wait for.
             let Some(assigned) = self.worker.assignment(self.task) else { return true };
             let Ok(container) = &assigned.container else { return true };
             let assigned_addresses = container.networks.iter().map(|(name, network)| (name, network.address));
@@ -201,7 +210,7 @@ impl TaskHandle<'_> {
         };
         let assigned = self.worker.wait_until(|| has_expected().then_some(()));
         if tokio::time::timeout(NETWORKS_TIMEOUT, assigned).await.is_err() {
-            // The container joins its other networks while it runs.
+            // The start continues, because the container can also join its networks while it runs.
             tracing::debug!(
                 task = self.name,
                 "starting a container before the change of its networks has arrived"

@@ -1,5 +1,8 @@
 //! Copies files out of a task and into it, for `wharf cp` and `docker cp`. Paths are resolved in the task's
 //! root directory, with its mounts.
+//!
+//! As in `docker cp`, the end of a path matters (`CopyPath`): `/etc/` must be a directory
+//! (`has_trailing_slash`), and `/etc/.` means the content of the directory (`contents_only`).
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -46,10 +49,16 @@ pub(super) async fn copy_out(
     }
     // If the client has disconnected, the caller notices it when it sends the last frame.
     let _ = sender.send(Frame::Found(found)).await;
-    let name = match path.split() {
-        _ if !request.name.is_empty() => to_path(&request.name),
-        Some((_, name)) if !path.contents_only => to_path(name),
-        _ => "./".into(),
+    // The name of the copied file or directory in the archive.
+    let name = if !request.name.is_empty() {
+        to_path(&request.name)
+    } else if !path.contents_only
+        && let Some((_, file_name)) = path.split()
+    {
+        to_path(file_name)
+    } else {
+        // The path means the content of a directory, or is `/`, which has no name.
+        PathBuf::from("./")
     };
     let ids = root.directory.id_maps().clone();
     send_archive(task_handle, file, name, ids, MountedContent::Included, sender).await
@@ -69,9 +78,9 @@ pub(super) async fn stat_path(
     Ok(Ended::default())
 }
 
-/// Opens a file of the task, and reads its properties. A link at the end of the path is only followed if
-/// `follow_link` is set, or if the path stands for a directory: one that ends with `/`, or with `/.` for the
-/// content of the directory.
+/// Opens a file of the task. Returns the file, its properties, and `root`, which is moved to a blocking
+/// thread and back. A link at the end of the path is only followed if `follow_link` is set, or if the path
+/// stands for a directory.
 async fn open_file(
     task_handle: &TaskHandle<'_>,
     root: ContainerRoot,
@@ -135,7 +144,7 @@ pub(super) async fn copy_in(
     request: CopyIn,
     client: &mut ClientFrames,
 ) -> InteractionResult {
-    // Refuse while the container is being moved, because the files would not arrive on its new node.
+    // Refuse while the container is being moved or saved, because the files would be missing from its copy.
     task_handle.worker.check_not_held(task_handle.task).map_err(|error| task_handle.to_refusal(error))?;
     let root = open_task_root(task_handle).await?;
     let path = parse_path(&request.path);
@@ -154,12 +163,12 @@ pub(super) async fn copy_in(
         Ok((find_target(&root.directory, &checked_path, source.as_ref()), ownership, root))
     })
     .await?;
-    let (base, naming) = target.map_err(|error| match error {
+    let Target { directory, naming } = target.map_err(|error| match error {
         TargetError::Io(path, error) => task_handle.open_refusal(&path, &error),
         TargetError::Invalid(path, reason) => task_handle.path_refusal(&path, &reason),
     })?;
     let unpacked = client.receive_input(|archive| {
-        run_blocking(move || Ok(unpack(archive, &root.directory, &base, &naming, ownership)))
+        run_blocking(move || Ok(unpack(archive, &root.directory, &directory, &naming, ownership)))
     });
     unpacked.await??.map_err(|error| task_handle.copy_refusal(&error))?;
     Ok(Ended::default())
@@ -167,42 +176,58 @@ pub(super) async fn copy_in(
 
 /// Finds the ids of a user in the container's own files. Blocks.
 fn find_user(root: &ContainerRoot, user: &str) -> Result<Ownership, Refusal> {
+    // `resolve_user` needs a path, so the open directory is named by its descriptor.
     let directory = format!("/proc/self/fd/{}", root.directory.as_fd().as_raw_fd());
     let found = resolve_user(Path::new(&directory), user);
     let found = found.map_err(|error| refusal(Code::FailedPrecondition, error.to_string()))?;
     Ok(Ownership::User(found.uid, found.gid))
 }
 
+/// Place where an archive is unpacked.
+struct Target {
+    /// Path of the directory in the container.
+    directory: Vec<u8>,
+    /// Turns the names in the archive into paths below `directory`.
+    naming: NameMapping,
+}
+
 /// Reason why files cannot be copied to a path.
 enum TargetError {
+    /// The path cannot be opened.
     Io(Vec<u8>, io::Error),
+    /// The path is not suitable, for the given reason.
     Invalid(Vec<u8>, String),
 }
 
-/// Finds the directory that files are copied to, and their names in it. Without `source`, the client sends an
-/// archive of its own, whose names are kept.
+/// Finds where to unpack the archive for the destination `requested_path`. `source` describes what the user
+/// copies. The outcomes are:
+///
+/// * Without `source`, the client sends an archive of its own. The path must be a directory, and the names in
+///   the archive are kept.
+/// * If the path is an existing directory, the source is copied into it.
+/// * Otherwise, the source is copied into the path's parent, under the last name of the path.
 fn find_target(
     root: &Root,
-    path: &CopyPath,
+    requested_path: &CopyPath,
     source: Option<&CopySource>,
-) -> Result<(Vec<u8>, NameMapping), TargetError> {
-    let io_error = |path: &CopyPath| {
-        let path = path.path.clone();
-        move |error| TargetError::Io(path, error)
-    };
-    let must_be_dir = path.has_trailing_slash || path.contents_only;
-    let path = root.resolve_links(path.clone()).map_err(io_error(path))?;
+) -> Result<Target, TargetError> {
+    let must_be_dir = requested_path.has_trailing_slash || requested_path.contents_only;
+    let path = root
+        .resolve_links(requested_path.clone())
+        .map_err(|error| TargetError::Io(requested_path.path.clone(), error))?;
     let follow_link = true;
     let kind = match root.open_file(&path.path, follow_link) {
         Ok(file) if file.metadata().is_dir() => TargetKind::Directory,
         Ok(_) => TargetKind::File,
         Err(error) if error.kind() == io::ErrorKind::NotFound => TargetKind::Missing,
-        Err(error) => return Err(io_error(&path)(error)),
+        Err(error) => return Err(TargetError::Io(path.path.clone(), error)),
     };
     let invalid = |reason: &dyn ToString| TargetError::Invalid(path.path.clone(), reason.to_string());
     let Some(source) = source else {
         return match kind {
-            TargetKind::Directory => Ok((path.path.clone(), NameMapping::AddPrefix(Vec::new()))),
+            TargetKind::Directory => {
+                Ok(Target { directory: path.path.clone(), naming: NameMapping::AddPrefix(Vec::new()) })
+            }
             TargetKind::File | TargetKind::Missing => {
                 Err(invalid(&"is not a directory: an archive can only be unpacked into one"))
             }
@@ -212,10 +237,10 @@ fn find_target(
     let (unpacks_into_target, naming) =
         resolve_target(source, kind, must_be_dir, name).map_err(|error| invalid(&error))?;
     if unpacks_into_target {
-        return Ok((path.path.clone(), naming));
+        return Ok(Target { directory: path.path.clone(), naming });
     }
     match root.open_file(parent, follow_link) {
-        Ok(file) if file.metadata().is_dir() => Ok((parent.to_vec(), naming)),
+        Ok(file) if file.metadata().is_dir() => Ok(Target { directory: parent.to_vec(), naming }),
         Ok(_) => Err(TargetError::Invalid(parent.to_vec(), "is not a directory".to_owned())),
         Err(error) => Err(TargetError::Io(parent.to_vec(), error)),
     }
@@ -234,6 +259,7 @@ pub(super) async fn open_task_root(task_handle: &TaskHandle<'_>) -> Result<Conta
     }
 }
 
+/// Opens the root directory of a running container through its process in `/proc`.
 async fn open_running(task_handle: &TaskHandle<'_>) -> Result<ContainerRoot, RuntimeError> {
     let runtime = task_handle.worker.runtime();
     let container = runtime.inspect(&task_handle.container_id).await?;

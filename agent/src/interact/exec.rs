@@ -31,10 +31,12 @@ pub(super) async fn exec(
         privileged: request.privileged,
         // The user's command may modify the container. Only health checks are treated as read-only.
         is_read_only: false,
+        // The command is killed if its owner, the user's account, loses access.
         owner: Some(task_handle.owner.to_owned()).filter(|owner| !owner.is_empty()),
     };
     if detach {
         let started = runtime.exec_detached(&task_handle.container_id, command, tty).await;
+        // `mark_entered` includes the task in the periodic check of the commands' owners.
         task_handle.worker.mark_entered(task_handle.task);
         return match started {
             Ok(()) => Ok(Ended::default()),

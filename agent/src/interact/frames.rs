@@ -37,7 +37,11 @@ impl ClientFrames {
         Ok(None)
     }
 
-    /// Passes a file or an archive that the client sends to `work`, and returns its result.
+    /// Calls `work` with a reader of the file or archive that the client sends, and returns its result. The
+    /// input frames are fed into the reader while `work` runs.
+    ///
+    /// # Errors
+    /// If the client disconnects or sends an invalid frame before the end of the input.
     pub(super) async fn receive_input<F: Future>(
         &mut self,
         work: impl FnOnce(ChunkReader) -> F,
@@ -46,6 +50,7 @@ impl ClientFrames {
         let mut work = pin!(work(input));
         let receiving = async {
             loop {
+                // `None` tells the reader that the input is complete.
                 let chunk = match self.next().await {
                     Ok(Some(client_frame::Frame::Input(bytes))) => Some(bytes),
                     Ok(Some(client_frame::Frame::EndOfInput(_))) => None,

@@ -1,5 +1,8 @@
 //! Actions of users on images, through the Docker Engine API: `docker pull`, `push`, `tag`, `rmi`, `load`,
 //! `build` and others.
+//!
+//! An action concerns either the images of this node, or the cluster-wide images in the cluster's registry.
+//! The request of a non-admin user has *limits*, which say which image names the user may write.
 
 mod archives;
 mod build;
@@ -37,6 +40,8 @@ pub(super) async fn run(
     let ImageAction { what, store } = action;
     let what = what.ok_or_else(|| refusal(Code::InvalidArgument, "the request contains no action"))?;
     let mut images = UserImages::new(builder.images(), &store);
+    // Two images with the same id can have different layers. A non-admin user must not overwrite a
+    // cluster-wide image in this way, because other stacks may rely on it.
     if limits.is_limited() {
         images.keep_ids();
     }
@@ -105,8 +110,9 @@ impl Action<'_> {
         let platform = parse_platform(&request.platform)?;
         let credentials = request.login.map(to_credentials);
         let registry = self.builder.images().registry();
-        // A user without write permission may update a name only for this node's platform. An image for
-        // another platform would break the containers of other users of the name.
+        // A user who may not write the name may still be allowed to refresh it from its registry. That holds
+        // only for this node's platform, because an image for another platform would break the containers of
+        // other users.
         let is_refresh = self.limits.may_refresh() && platform == Platform::host();
         let existing = if is_refresh || self.limits.may_write(&name) {
             ExistingImage::Replace

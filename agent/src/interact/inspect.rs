@@ -25,6 +25,7 @@ use crate::worker::{PreparedContainer, Worker};
 pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> InteractionResult {
     let worker = task_handle.worker;
     let task = task_handle.task;
+    // A stopped standalone container has no process, so the fields about the process stay empty.
     let mut details = match worker.runtime().inspect(&task_handle.container_id).await {
         Ok(running) => Live {
             pid: running.pid,
@@ -49,10 +50,13 @@ pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) 
     let health = worker.health_log(task);
     details.health = health.results.into();
     details.failing_streak = health.failing_streak;
+    // Only a standalone container has such a record. It contains the settings that `docker update` has
+    // changed.
     if let Some(record) = worker.status(task).and_then(|status| status.container) {
         let has_changes = record.changes != SettingsChange::default();
         details.changed = has_changes.then(|| UpdateContainer::from(&record.changes));
     }
+    // The settings with which the worker has created the container; `None` before that.
     let prepared = worker.prepared(task);
     let digests = find_image_digests(task_handle, prepared.as_ref()).await;
     details.image_digest = digests.manifest.unwrap_or_default();
@@ -74,7 +78,8 @@ fn find_paths(worker: &Worker, task: TaskId) -> ContainerPaths {
     let directory = worker.task_dir(task);
     let assigned = worker.assignment(task);
     let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
-    // The volumes that the image adds follow the volumes of the spec, so the image does not matter.
+    // Only the mounts of the spec are of interest. The volumes that an image declares come after them in the
+    // list, so an empty image configuration is enough.
     let mounts = spec.and_then(|spec| {
         spec::list_mount_requests(task, spec, &ImageConfig::default(), worker.volumes_dir()).ok()
     });
@@ -100,6 +105,8 @@ struct ImageDigests {
     config: Option<String>,
 }
 
+/// Finds the digests of a task's image in the first of these places that has them: the prepared container,
+/// the image that a standalone container keeps, or the node's image of that name.
 async fn find_image_digests(
     task_handle: &TaskHandle<'_>,
     prepared: Option<&PreparedContainer>,

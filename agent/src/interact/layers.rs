@@ -27,13 +27,16 @@ use crate::spec::CONTAINER_MARK;
 
 /// Approximate size of the paths in one frame, in bytes.
 const FRAME_BYTES: usize = 32 << 10;
+/// Approximate size of the fields of a `FileChange` other than its path, in bytes.
+const CHANGE_OVERHEAD_BYTES: usize = 16;
 
 /// Root filesystem of a task, as changes to its image.
 pub(super) struct Layers<'a> {
     task_handle: &'a TaskHandle<'a>,
+    /// Key of the task's root filesystem in the image store.
     key: SnapshotKey,
     images: &'a Images,
-    /// User ids and mounts of the container.
+    /// User ids of the container, and the paths that do not count as changes, such as its mount points.
     view: ContainerView,
 }
 
@@ -47,7 +50,7 @@ impl<'a> Layers<'a> {
         let key = task_handle.container_id.parse().map_err(|error| failed(task_handle, error))?;
         let root = copy::open_task_root(task_handle).await?;
         let mut excluded = root.mounts;
-        // Wharf has created this file, not the user.
+        // This file marks the root filesystem as that of a container. Wharf has created it, not the user.
         excluded.insert(PathBuf::from(CONTAINER_MARK));
         let view = ContainerView { ids: root.directory.id_maps().clone(), mounts: excluded };
         Ok(Layers { task_handle, key, images: builder.images(), view })
@@ -67,8 +70,7 @@ impl<'a> Layers<'a> {
             };
             let path = std::os::unix::ffi::OsStrExt::as_bytes(change.path.as_os_str());
             let path = Bytes::from([b"/", path].concat());
-            // The other fields of a change need about 16 bytes.
-            size += path.len() + 16;
+            size += path.len() + CHANGE_OVERHEAD_BYTES;
             batch.changes.push(FileChange { kind: kind.to_owned(), path });
             if size >= FRAME_BYTES {
                 size = 0;
@@ -93,21 +95,27 @@ impl<'a> Layers<'a> {
         copy::send_archive(self.task_handle, root, name, ids, MountedContent::Skipped, sender).await
     }
 
-    /// Creates an image from the changes, and pushes or stores it.
+    /// Creates an image from the changes. The request selects one of three destinations:
+    ///
+    /// | `local` | `store` | destination |
+    /// |---|---|---|
+    /// | false | | pushed to the registry in the image's name |
+    /// | true | empty | stored on this node |
+    /// | true | a registry | stored in the cluster's registry, so that all nodes can run it |
     pub(super) async fn commit(&self, request: Commit, sender: &FrameSender) -> InteractionResult {
-        // `request.local` means that the image is stored instead of pushed. A stored image needs no name.
+        // Only an image that is pushed needs a name.
         let name: Option<ImageName> = if request.local && request.name.is_empty() {
             None
         } else {
             Some(request.name.parse::<ImageName>().map_err(invalid_argument)?)
         };
         let base = self.find_base_image().await?;
-        // Checked before the layer is created, because that may take long.
+        // The settings are validated before the layer is created, because creating it may take long.
         let settings = self.change_settings(&base, &request)?;
+        // The pins protect the blobs of the base image and of the new layer from garbage collection.
         let pins = self.images.new_pins();
         pins.add(base.blobs());
         let layer = self.create_layer(request.pause, &pins).await?;
-        // `store` is the registry with the images that all nodes can run, or empty for images of this node.
         let is_stored_on_node = request.local && request.store.is_empty();
         if is_stored_on_node && let Some(layer) = &layer {
             // Containers of this node can use the image only if all its layers are unpacked. The new layer is
@@ -120,7 +128,8 @@ impl<'a> Layers<'a> {
         // A pull does not download a layer that is unpacked already, so its compressed blob may be missing.
         let completed = self.images.download_missing_blobs(&base, &pins).await;
         completed.map_err(|error| failed(self.task_handle, error))?;
-        // `UserImages::add` replaces a temporary name later.
+        // A pushed image is created under its final name. A stored image gets a temporary name, which
+        // `UserImages::add` replaces below.
         let stored_name = match &name {
             Some(name) if !request.local => name.clone(),
             _ => create_temporary_name(),
@@ -242,6 +251,7 @@ impl<'a> Layers<'a> {
         let view = self.view.clone();
         let images = self.images.clone();
         let pins = pins.clone();
+        // A separate Tokio task is not cancelled with this call, so the container is always resumed.
         let work = tokio::spawn(async move {
             if pause {
                 runtime.set_paused(&id, true).await.map_err(LayerFailure::Runtime)?;

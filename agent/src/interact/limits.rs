@@ -26,7 +26,8 @@ impl Limits<'_> {
         self.0.is_none_or(|limits| limits.names.iter().any(is_same))
     }
 
-    /// Checks that the client may write the repository of an image.
+    /// Checks that the client may write the repository of an image. `wharf` announces the names of a build to
+    /// the leader in advance, so a name that is missing here suggests an outdated client.
     pub(super) fn check_write(self, name: &ImageName) -> Result<(), Refusal> {
         if self.may_write(name) {
             return Ok(());
@@ -41,7 +42,8 @@ impl Limits<'_> {
         self.0.is_none_or(|limits| limits.may_refresh)
     }
 
-    /// Returns the limits for the builder.
+    /// Returns the limits for the builder: with which builds it shares caches, and whether it may use the
+    /// node's network.
     pub(super) fn for_build(self) -> Option<UserLimits> {
         self.0.map(|limits| UserLimits {
             cache_scope: limits.cache_scope.clone(),

@@ -59,6 +59,7 @@ pub(super) async fn describe(
     };
     if request.known_volume_sizes {
         details.volumes = worker.read_volume_sizes().await;
+        // A standby is a copy of a volume on a second node.
         details.standby_ages = worker.standbys().list_ages();
     }
     if request.sizes {

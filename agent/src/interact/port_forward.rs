@@ -36,8 +36,8 @@ pub(super) async fn forward(
 ) -> InteractionResult {
     let port = u16::try_from(request.port).map_err(|error| invalid_request(&error))?;
     let mut stream = connect(task, port).await?;
-    // The client's own TCP stack has already batched the data. If the option cannot be set, the connection is
-    // only slower.
+    // The client's own TCP stack has already batched the data, so Nagle's algorithm is turned off. If that
+    // fails, the connection is only slower.
     let _ = stream.set_nodelay(true);
     // If the client has disconnected, the caller notices it.
     let _ = sender.send(Frame::Begun(task.create_begun())).await;
@@ -50,6 +50,8 @@ pub(super) async fn forward(
 async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal> {
     let namespace = open_namespace(task).await?;
     let name = task.name.clone();
+    // A socket stays in the network namespace in which it was created. So a short-lived thread enters the
+    // task's namespace to create the sockets, and they are connected from here.
     let sockets = run_blocking(move || {
         run_on_new_thread(|| create_sockets(&namespace)).map_err(|error| {
             refusal(Code::Internal, format!("cannot enter the network of task {name}: {error}"))
@@ -76,6 +78,7 @@ async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal>
     Err(refusal(Code::FailedPrecondition, message))
 }
 
+/// Opens the network namespace of the task's main process.
 async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
     let read_pid = || async {
         let container = task.worker.runtime().inspect(&task.container_id).await;
@@ -83,7 +86,8 @@ async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
     };
     let pid = read_pid().await?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"));
-    // If the container has ended meanwhile, the process id may belong to a process of another user.
+    // If the container has ended meanwhile, its process id may have been reused by another user's process. So
+    // the namespace is used only if the container still has the same process id.
     let is_same_process = read_pid().await? == pid;
     match namespace {
         Ok(namespace) if is_same_process => Ok(namespace),
@@ -101,16 +105,17 @@ fn create_sockets(namespace: &File) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
         ipv4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
     });
     let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+    let other_addresses = interface_addresses.filter(|address| !address.is_loopback());
     let mut sockets = Vec::new();
-    for address in loopback
-        .into_iter()
-        .chain(interface_addresses.filter(|address| !address.is_loopback()))
-        .take(MAX_ADDRESSES)
-    {
+    for address in loopback.into_iter().chain(other_addresses).take(MAX_ADDRESSES) {
         match address {
             IpAddr::V4(_) => sockets.push((TcpSocket::new_v4()?, address)),
-            // The kernel may have no IPv6.
-            IpAddr::V6(_) => sockets.extend(TcpSocket::new_v6().ok().map(|socket| (socket, address))),
+            IpAddr::V6(_) => {
+                // An error is ignored, because the kernel may have no IPv6.
+                if let Ok(socket) = TcpSocket::new_v6() {
+                    sockets.push((socket, address));
+                }
+            }
         }
     }
     Ok(sockets)
@@ -120,7 +125,8 @@ async fn copy_input(client: &mut ClientFrames, mut to_task: WriteHalf<'_>) -> Re
     loop {
         match client.next().await.map_err(|error| invalid_request(&error))? {
             Some(client_frame::Frame::Input(bytes)) => {
-                // The task has closed the connection. The client still gets what the task has sent before.
+                // An error means that the task has closed the connection. This counts as success, so that the
+                // client still gets what the task has sent before.
                 if to_task.write_all(&bytes).await.is_err() {
                     return Ok(());
                 }

@@ -19,8 +19,9 @@ const STATS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn send_processes(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> InteractionResult {
     let current = task_handle.worker.runtime().processes(&task_handle.container_id).await;
     let current = current.map_err(|error| task_handle.to_refusal(error))?;
+    // User names may come from a slow directory service, so they are looked up on a blocking thread, and only
+    // once for each id.
     let convert = move || {
-        // The node's users may come from a slow directory service.
         let mut users = BTreeMap::new();
         let processes = current.into_iter().map(|process| to_message(process, &mut users)).collect();
         Ok(Processes { processes })

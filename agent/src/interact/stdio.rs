@@ -28,17 +28,17 @@ use wharf_runtime::interactive::{Input, Output, Process, Streams, WindowSize};
 use super::frames::{ClientFrames, Disconnected, FrameSender};
 use super::{invalid_request, refusal};
 
-/// Number of bytes of input after which the client is informed that the process has taken them. The client
-/// sends at most `INPUT_WINDOW_SIZE` bytes that are not acknowledged.
+/// Number of written bytes after which the agent acknowledges the input. It is smaller than the window, so
+/// that the client can keep sending.
 const ACKNOWLEDGE_BYTES: usize = INPUT_WINDOW_SIZE / 4;
 /// Maximum number of bytes of output that are buffered for the client while the process runs.
 const MAX_BUFFERED_BYTES: usize = 64 << 10;
-/// Time after which reading stops once the process has ended, if output is neither read nor sent in this
-/// time. Without a limit, processes that the ended process has started could keep its output open for ever.
-/// Output that ends with the container (`Streams::has_complete_output`) is read completely.
+/// Idle timeout for draining: once the process has ended, reading stops if no output is read or sent for this
+/// time. Without a limit, children of the process could keep its output open forever. Output that ends with
+/// the container (`Streams::has_complete_output`) is read completely.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
-/// Maximum number of bytes that are read after the end of the process. Applies to the same output as
-/// `DRAIN_TIME`, because processes that are left could also write for ever.
+/// Maximum number of bytes that are read after the end of the process, because its children could also write
+/// forever. Like `DRAIN_TIME`, it does not apply to output that ends with the container.
 const MAX_DRAINED_BYTES: usize = 256 << 10;
 /// Character that a terminal interprets as the end of input.
 const END_OF_TRANSMISSION: u8 = 4;
@@ -67,19 +67,21 @@ pub(super) async fn forward_stdio(
     };
     let mut outputs = pin!(outputs);
     let mut outputs_open = true;
+    // While the process runs, drive all three: the client's frames, the process's input, and its output.
     let code = loop {
         tokio::select! {
             code = process.wait() => break code.map_err(|error| refusal(Code::Unknown, error.to_string()))?,
-            error = &mut frame_handler => return Err(error),
+            reason = &mut frame_handler => return Err(reason),
             () = &mut input_writer => {}
             _ = &mut outputs, if outputs_open => outputs_open = false,
         }
     };
+    // The process has ended. No more input is written, and the remaining output is drained.
     exit_sender.send_replace(true);
     while outputs_open {
         tokio::select! {
             _ = &mut outputs => outputs_open = false,
-            error = &mut frame_handler => return Err(error),
+            reason = &mut frame_handler => return Err(reason),
         }
     }
     Ok(code)
@@ -113,6 +115,7 @@ async fn handle_frames(
                 // This waits only if the client sends more input than the window allows.
                 let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
                 if let (Some(queue), Ok(permits)) = (&queue, window.acquire_many(size).await) {
+                    // `write_input` returns the permits once it has written the bytes.
                     permits.forget();
                     // Sending fails if the process has closed its input.
                     let _ = queue.send(bytes);
@@ -120,6 +123,7 @@ async fn handle_frames(
                 Ok(())
             }
             client_frame::Frame::EndOfInput(_) => {
+                // Dropping the sender tells `write_input` that the input is complete.
                 queue = None;
                 Ok(())
             }
@@ -162,7 +166,7 @@ async fn write_input(
         if let Some(open_input) = &mut input
             && open_input.write_all(&bytes).await.is_err()
         {
-            // The process has closed its input.
+            // The process has closed its input. Further input is discarded, but still acknowledged.
             input = None;
         }
         window.add_permits(bytes.len());
@@ -183,11 +187,13 @@ async fn write_input(
     pending::<()>().await;
 }
 
-/// Forwards output until the stream ends, or until a limit is reached after the end of the process
-/// (`DRAIN_TIME`). `frame` creates a frame for the client from some output. `has_complete_output` is set if
-/// the output ends with the container: it is then read without a limit. Once the process has ended, output is
-/// read even while the client is slow, because the runtime keeps the remaining output for a limited time
-/// only.
+/// Forwards one output stream of the process, through a buffer. `frame` wraps some output in a frame.
+///
+/// * While the process runs, reading pauses when the buffer is full.
+/// * Once it has ended, reading continues even while the client is slow, because the runtime keeps the
+///   remaining output for a limited time only.
+/// * Reading ends with the stream, or at `DRAIN_TIME` or `MAX_DRAINED_BYTES`. These two limits do not apply
+///   with `has_complete_output`, which means that the stream ends with the container.
 async fn forward_output(
     output: Option<Output>,
     frame: fn(Bytes) -> Frame,
@@ -197,12 +203,16 @@ async fn forward_output(
 ) -> Result<(), Disconnected> {
     let Some(mut output) = output else { return Ok(()) };
     let mut buffer = vec![0; FRAME_DATA_SIZE];
+    // Output that was read but not sent yet, and its total size.
     let mut chunks: VecDeque<Bytes> = VecDeque::new();
     let mut buffered = 0;
+    // Number of bytes that were read after the end of the process.
     let mut drained = 0;
     let mut is_output_open = true;
     let mut has_exited = false;
     while is_output_open || !chunks.is_empty() {
+        let may_read = is_output_open && (has_exited || buffered < MAX_BUFFERED_BYTES);
+        let may_time_out = has_exited && is_output_open && !has_complete_output;
         tokio::select! {
             biased;
             sent = sender.reserve(), if !chunks.is_empty() => {
@@ -212,11 +222,13 @@ async fn forward_output(
                     permit.send(frame(bytes));
                 }
             }
-            read = output.read(&mut buffer), if is_output_open && (has_exited || buffered < MAX_BUFFERED_BYTES) => match read {
+            read = output.read(&mut buffer), if may_read => match read {
                 Ok(count) if count > 0 => {
                     chunks.push_back(Bytes::copy_from_slice(&buffer[..count]));
                     buffered += count;
-                    drained += if has_exited { count } else { 0 };
+                    if has_exited {
+                        drained += count;
+                    }
                     is_output_open = has_complete_output || drained < MAX_DRAINED_BYTES;
                 }
                 // After an error, there is no more output.
@@ -224,7 +236,7 @@ async fn forward_output(
             },
             // This never returns an error, because the sender lives as long as this future.
             _ = has_ended.wait_for(|has_exited| *has_exited), if !has_exited => has_exited = true,
-            () = sleep(DRAIN_TIME), if has_exited && is_output_open && !has_complete_output => is_output_open = false,
+            () = sleep(DRAIN_TIME), if may_time_out => is_output_open = false,
         }
     }
     Ok(())

@@ -21,24 +21,26 @@ impl Action<'_> {
     /// Loads the images of an archive.
     pub(super) async fn load(&self, client: &mut ClientFrames) -> ImageResult {
         let images = self.builder.images();
-        for (image, mut names) in client.receive_input(|archive| images.load(archive)).await?? {
+        let loaded = client.receive_input(|archive| images.load(archive)).await??;
+        for (image, mut names) in loaded {
             let id = image.config_digest.to_string();
-            // The names come from the archive, so no controller has authorized them. For a non-admin user,
-            // the image is stored without names, and `Reply::Untagged` asks the client to request each name
-            // as a tag. Names with a digest are dropped, because they cannot be tags.
-            let is_limited = self.limits.is_limited();
-            names.retain(|name| !is_limited || name.digest().is_none());
-            self.images.add(&image, if is_limited { &[] } else { &names }).await?;
-            if names.is_empty() {
-                self.reply(Reply::Loaded(id.clone())).await;
+            if self.limits.is_limited() {
+                // The user is not an admin, and no controller has authorized the names in the archive. So the
+                // image is stored without names, and `Reply::Untagged` asks the client to request each name
+                // as a tag. Names with a digest are dropped, because they cannot be tags.
+                names.retain(|name| name.digest().is_none());
+                self.images.add(&image, &[]).await?;
+                for name in &names {
+                    self.reply(Reply::Untagged(TagImage { source: id.clone(), name: name.familiar() })).await;
+                }
+            } else {
+                self.images.add(&image, &names).await?;
+                for name in &names {
+                    self.reply(Reply::Loaded(name.familiar())).await;
+                }
             }
-            for name in names.iter().map(ImageName::familiar) {
-                let reply = if is_limited {
-                    Reply::Untagged(TagImage { source: id.clone(), name })
-                } else {
-                    Reply::Loaded(name)
-                };
-                self.reply(reply).await;
+            if names.is_empty() {
+                self.reply(Reply::Loaded(id)).await;
             }
         }
         Ok(())
@@ -98,6 +100,8 @@ impl Action<'_> {
         let stored = client.receive_input(|mut archive| {
             tokio::task::spawn_blocking(move || io::copy(&mut archive, &mut File::create(file_path)?))
         });
+        // The three errors are those of the client's connection, of the blocking thread, and of writing the
+        // file.
         stored.await?.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
         let images = self.builder.images();
         // The import needs a name. The names for users are added below.

@@ -39,14 +39,15 @@ impl Action<'_> {
         let context = self.receive_context(&request, request.dockerfile_text.as_deref(), client).await?;
         let mut contexts = BTreeMap::new();
         for name in &request.contexts {
-            // Only the main context has a Dockerfile. With a text, even an empty one, none is read from the
-            // archive.
-            let context = self.receive_context(&request, Some(""), client).await?;
-            contexts.insert(name.clone(), context.files);
+            // Only the main context has a Dockerfile. Passing an empty one keeps `receive_context` from
+            // looking for it in the archive.
+            let additional = self.receive_context(&request, Some(""), client).await?;
+            contexts.insert(name.clone(), additional.files);
         }
         let ResolvedBuild { graph, remote_images, instructions } =
             self.create_graph(&request, &context.dockerfile).await?;
         let answers = if request.interactive {
+            // The registries of the build's images and of its remote caches may need credentials.
             let caches = request.cache_from.iter().chain([&request.cache_to]).filter(|name| !name.is_empty());
             self.ask_client(grants::find_needs(&graph, remote_images.iter().chain(caches)), client).await?
         } else {
@@ -60,6 +61,7 @@ impl Action<'_> {
         let (ssh, messages) = SshAgents::new(answers.agents.clone());
         let spec = create_build_spec(request, answers, graph, context.files)?;
         let spec = BuildSpec { contexts, ssh, limits: self.limits.for_build(), ..spec };
+        // Only an interactive client sends frames during the build.
         let mut client = DockerClient { action: self, frames: is_interactive.then_some(client) };
         let built = run_build(self.builder, spec, Vec::new(), messages, &mut client).await?;
         self.deliver(&built, &names, output, epoch).await
@@ -89,7 +91,8 @@ impl Action<'_> {
                 BuildProgress { step, ended: true, error: message, ..BuildProgress::default() }
             }
             Event::Note(text) => BuildProgress { text, ..BuildProgress::default() },
-            // The build ends with the error of the failed step.
+            // The classic builder reports neither. After a failure, its client gets the error of the whole
+            // build.
             Event::Done { .. } | Event::Failed { .. } => return,
         };
         self.reply(Reply::Build(progress)).await;
@@ -165,8 +168,9 @@ fn create_build_spec(
     Ok(BuildSpec {
         graph,
         context,
+        // The caller fills in `contexts`, `ssh` and `limits`.
         contexts: BTreeMap::new(),
-        // `deliver` adds the requested names.
+        // `deliver` in `output.rs` adds the requested names after the build.
         name: create_temporary_name(),
         labels: request.labels,
         secrets: answers.secrets.into_iter().map(|(id, secret)| (id, secret.into())).collect(),

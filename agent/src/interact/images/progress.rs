@@ -69,8 +69,8 @@ impl Progress for LayerStates {
             LayerPhase::Done => "complete",
         };
         let mut layers = self.0.lock();
-        // A layer that existed already is also reported as complete, which would hide that nothing was
-        // transferred.
+        // A layer that already existed is later also reported as complete. That event is dropped, because it
+        // would hide that nothing was transferred.
         let existed = layers.get(digest).is_some_and(|layer| layer.progress.phase == "exists");
         if existed && phase == "complete" {
             return;

@@ -42,7 +42,7 @@ impl Action<'_> {
     ) -> ImageResult<Context> {
         let images = self.builder.images().clone();
         let files = self.builder.files().clone();
-        let dockerfile = match request.dockerfile.as_str() {
+        let dockerfile_path = match request.dockerfile.as_str() {
             "" => DOCKERFILE.to_owned(),
             name => name.to_owned(),
         };
@@ -51,15 +51,16 @@ impl Action<'_> {
             tokio::task::spawn_blocking(move || {
                 let directory = images.create_temporary_directory()?;
                 unpack_context(&mut archive, directory.path())?;
-                // The next archive only starts after the end of this archive, which may contain padding.
+                // Read the rest of the archive, which may be padding, so that the next archive starts at the
+                // right frame.
                 io::copy(&mut archive, &mut io::sink()).map_err(UserImageError::invalid)?;
                 match text {
-                    // The client has applied .dockerignore.
+                    // A client that sends the Dockerfile separately has already applied `.dockerignore`.
                     Some(dockerfile) => {
                         let stored = store_files(directory.path(), &IgnorePatterns::default(), &files)?;
                         Ok(Context { dockerfile, files: stored })
                     }
-                    None => read_context(directory.path(), &dockerfile, &files),
+                    None => read_context(directory.path(), &dockerfile_path, &files),
                 }
             })
         });
@@ -124,7 +125,7 @@ fn read_file(directory: &Path, path: &str, limit: usize) -> ImageResult<Option<S
         Err(error) => return Err(failed(&error)),
     };
     let mut text = String::new();
-    // One more byte is read, so that a file that is too long is not truncated.
+    // One more byte is read, so that a file that is too long is detected instead of being truncated.
     file.take(limit as u64 + 1).read_to_string(&mut text).map_err(|error| failed(&error))?;
     if text.len() > limit {
         return Err(failed(&format!("the file has more than {limit} bytes")));

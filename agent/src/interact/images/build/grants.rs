@@ -45,6 +45,7 @@ impl Action<'_> {
 pub(super) fn find_needs<'a>(graph: &BuildGraph, images: impl IntoIterator<Item = &'a String>) -> BuildNeeds {
     let mut secrets = BTreeSet::new();
     let mut agents = BTreeSet::new();
+    // Only the stages that the target depends on are built.
     let stages = graph.needed.iter().filter_map(|index| graph.stages.get(*index));
     for located in stages.flat_map(|stage| &stage.instructions) {
         match &located.instruction {

@@ -1,5 +1,10 @@
 //! Creates the graph of a build for a client of the Docker Engine API, and finds the images that the build
-//! needs. A node's endpoint uses the node's images, and the cluster's endpoint uses the cluster's images.
+//! needs. The *endpoint* is the place where the client has connected: a node's socket uses the node's images,
+//! and the cluster's endpoint uses the cluster-wide images.
+//!
+//! A *named context* (`docker build --build-context`) tells the builder what a name in the Dockerfile stands
+//! for. This file also uses named contexts to map each image name to its full name: either a reference to an
+//! image of the endpoint, or a name in a registry, such as `docker.io/library/alpine:latest`.
 
 use std::collections::BTreeMap;
 
@@ -53,14 +58,15 @@ impl Action<'_> {
         // The first graph shows which images the build needs. The second graph refers to them by their full
         // names.
         let graph = BuildGraph::new(&dockerfile, &options).map_err(UserImageError::invalid)?;
-        let is_context = |image: &String| {
+        let mut images = find_image_names(&graph);
+        // Named contexts are already resolved. The graph may have the name of a context, or the image behind
+        // it.
+        let is_resolved = |image: &String| {
             options.contexts.iter().any(|(name, context)| {
-                matches!(context, NamedContext::Image(full) if full == image) || name == image
+                matches!(context, NamedContext::Image(full_name) if full_name == image) || name == image
             })
         };
-        let mut images = find_image_names(&graph);
-        // The names of contexts are already resolved.
-        images.retain(|image| !is_context(image));
+        images.retain(|image| !is_resolved(image));
         for image in images {
             let full_name =
                 self.resolve_image_name(&image, request.pull, &platform, &mut known_images).await?;
@@ -71,7 +77,8 @@ impl Action<'_> {
         Ok(ResolvedBuild { graph, remote_images: known_images.remote, instructions })
     }
 
-    /// Returns the full name of an image, and adds it to `known_images`.
+    /// Returns the full name of an image, and adds it to `known_images`. The endpoint's image is used if it
+    /// suits the platform and `pull` is not set. Otherwise, the image comes from its registry.
     async fn resolve_image_name(
         &self,
         image: &str,
@@ -79,7 +86,7 @@ impl Action<'_> {
         platform: &Platform,
         known_images: &mut KnownImages,
     ) -> ImageResult<String> {
-        // No registry has images by their id.
+        // A registry cannot find an image by its id, so an id is looked up at the endpoint even with `pull`.
         let is_id = image.starts_with("sha256:");
         let endpoint_image = if pull && !is_id {
             None
@@ -99,7 +106,8 @@ impl Action<'_> {
             known_images.ids.insert(found.reference.clone(), found.id);
             return Ok(found.reference);
         }
-        // The builder reports an invalid name with its line.
+        // An invalid name is passed on unchanged, because the builder reports it with its line in the
+        // Dockerfile.
         let full_name = image.parse::<ImageName>().map_or_else(|_| image.to_owned(), |name| name.to_string());
         known_images.remote.push(full_name.clone());
         Ok(full_name)
