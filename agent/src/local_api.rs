@@ -100,11 +100,15 @@ impl LocalApi {
         }
     }
 
-    /// Reads objects from the controllers, or from the node's own data while none responds.
+    /// Answers a call of `Get`, whose request is `body`. The answer is:
+    ///
+    /// * the controller's response, if the controllers have stored all task states of this node;
+    /// * that response with this node's newer states, if they have not;
+    /// * this node's own data, if no controller responds.
     async fn get(&self, body: Bytes) -> Result<http::Response<Body>, Status> {
         let reports = self.worker.reports();
-        // The controllers may not have stored the latest states of these tasks. The tasks are determined
-        // first, because a state may be stored after the controllers have answered.
+        // The controllers may not have stored the latest states of these tasks. They are listed before the
+        // read. Otherwise, a state that is stored right after the controllers have answered would be missed.
         let unstored = reports.unstored_tasks();
         match self.controllers.read(body.clone()).await {
             Ok(response) if unstored.is_empty() => Ok(response),
@@ -114,6 +118,7 @@ impl LocalApi {
                     let status = reports.get(task)?;
                     unstored.contains(&task).then(|| status.report(task))
                 });
+                // The closure runs once, but must be `FnMut`, so it takes the objects instead of moving them.
                 Ok(answer(body, |_| Ok(mem::take(&mut objects))).await)
             }
             Err(error) => {
@@ -124,8 +129,8 @@ impl LocalApi {
     }
 }
 
-/// Answers a call of `Get` with the objects that `get` returns. `unary` both decodes the request and encodes
-/// the response, so this needs `body` even if `get` ignores the request.
+/// Answers a call of `Get` with the objects that `get` returns. tonic's `unary` both decodes the request and
+/// encodes the response, so this needs the request's `body` even if `get` ignores it.
 async fn answer(
     body: Bytes,
     mut get: impl FnMut(GetRequest) -> Result<GetResponse, Status>,
@@ -138,7 +143,7 @@ async fn answer(
 /// Decodes a controller's response to a call of `Get`.
 async fn decode_objects(response: http::Response<Body>) -> Result<GetResponse, Status> {
     let (parts, body) = response.into_parts();
-    // The headers of a response without a message contain the error.
+    // gRPC puts the status into the headers if a response has no message, as after an error.
     if let Some(error) = Status::from_header_map(&parts.headers).filter(|status| status.code() != Code::Ok) {
         return Err(error);
     }

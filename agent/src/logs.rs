@@ -44,7 +44,8 @@ pub async fn send_task_log(
     request: TaskLogs,
     sender: &mpsc::Sender<StreamData>,
 ) {
-    // The removal of the task waits for a limited time while `_reader` exists, before it deletes the log.
+    // `_reader` is a guard: while it exists, the removal of the task waits, for a limited time, before it
+    // deletes the log.
     let Some((task, name, _reader)) = worker.open_log(&request.task) else {
         return send_error(&LogError::UnknownTask(request.task), sender).await;
     };
@@ -81,7 +82,7 @@ pub(crate) async fn read_task_log(
     request: LogsRequest,
     batches: mpsc::Sender<Vec<Entry>>,
 ) -> Result<(), LogError> {
-    // As above, the removal of the task waits for `_reader`.
+    // As in `send_task_log`, the guard `_reader` delays the deletion of the log.
     let Some((task, _, _reader)) = worker.open_log(&request.target) else {
         return Err(LogError::UnknownTask(request.target));
     };
@@ -99,12 +100,12 @@ async fn read_lines(
     // Requests have times in milliseconds, logs in nanoseconds.
     let start = Start { tail: options.tail, since: options.since.saturating_mul(1_000_000) };
     let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?;
-    // `tail` only selects where reading starts. Lines that the task writes later are only sent to clients
-    // that follow the log.
+    // `tail` only selects where reading starts. Lines that the task writes meanwhile are only for clients
+    // that follow the log, so for other clients, `tail` also limits the number of lines.
     let mut remaining = if options.follow { None } else { options.tail };
     loop {
-        // This is checked before the log is read. If it were checked afterwards, lines that the task wrote in
-        // between would be lost.
+        // Whether the task has ended is checked before the log is read. If it were checked afterwards, lines
+        // that the task wrote in between would be lost.
         let stop_at_end = !options.follow || worker.has_ended(task);
         let (mut lines, next_reader) = run_blocking(move || {
             let lines = reader.read()?;
@@ -112,8 +113,9 @@ async fn read_lines(
         })
         .await?;
         reader = next_reader;
-        let is_end = lines.is_empty();
-        if is_end && stop_at_end {
+        let is_at_end = lines.is_empty();
+        if is_at_end && stop_at_end {
+            // Nothing more will be read, so lines that still wait for their rest are sent as they are.
             lines.extend(reader.take_incomplete_lines());
         }
         let is_complete = keep_requested(&mut lines, options, &mut remaining);
@@ -121,10 +123,10 @@ async fn read_lines(
         if !lines.is_empty() && batches.send(lines).await.is_err() {
             return Ok(());
         }
-        if is_complete || (is_end && stop_at_end) {
+        if is_complete || (is_at_end && stop_at_end) {
             return Ok(());
         }
-        if is_end {
+        if is_at_end {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -141,7 +143,7 @@ fn keep_requested(lines: &mut Vec<Entry>, options: &LogsRequest, remaining: &mut
         lines.truncate(end);
         is_complete = true;
     }
-    // Reading starts shortly before the requested time.
+    // The reader starts shortly before the requested time, so the first lines may be too early.
     lines.retain(|line| millis(line) >= options.since);
     if let Some(remaining) = remaining {
         is_complete |= lines.len() as u64 > *remaining;

@@ -44,6 +44,7 @@ impl MetricsPort {
         let place = format!("--metrics-token-file {}", token_file.display());
         let text =
             std::fs::read_to_string(token_file).with_context(|| format!("{place}: cannot read the file"))?;
+        // Some editors start a file with a byte order mark.
         let token = text.trim_start_matches('\u{feff}').trim().to_owned();
         ensure!(
             token.len() >= MIN_TOKEN_LENGTH && token.bytes().all(|byte| byte.is_ascii_graphic()),
@@ -71,7 +72,7 @@ impl MetricsPort {
                 });
                 let mut builder = http1::Builder::new();
                 builder.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
-                // The reader notices a broken connection itself.
+                // An error is ignored, because the client notices a broken connection itself.
                 let _ = builder.serve_connection(TokioIo::new(stream), service).await;
             });
         }
@@ -92,6 +93,7 @@ async fn answer(
     let (status, text) = if request.method != Method::GET || request.uri.path() != "/metrics" {
         (StatusCode::NOT_FOUND, "this port has GET /metrics\n".to_owned())
     } else if sent.is_some_and(|sent| sent.ct_eq(token.as_bytes()).into()) {
+        // The connection no longer counts towards `MAX_ANONYMOUS_CONNECTIONS`.
         admission.mark_authenticated();
         (StatusCode::OK, write_page(node, &read_usage(&node.worker).await))
     } else {
@@ -108,6 +110,7 @@ async fn answer(
     response
 }
 
+/// Returns the metrics of the machine and of its containers, in Prometheus's text format.
 fn write_page(node: &MeasuredNode, usage: &NodeUsage) -> String {
     let name = node.worker.node_name();
     let mut page = Page::default();

@@ -1,6 +1,6 @@
 //! Networks of tasks. Attaching a task gives it a network namespace with an address in each of its networks.
-//! The [`router`] implements this with the kernel's routing, according to the controllers' reports
-//! ([`view`]).
+//! The [`router`] implements this with the kernel's routing, according to the controllers' description of the
+//! networks ([`view`]). A VNI (VXLAN network identifier) is the number of a network of the cluster.
 //!
 //! The modules form no import cycle. From the top:
 //!
@@ -121,7 +121,8 @@ pub trait Network: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Makes an attached task reachable by its names and services if its program had ended and runs again.
+    /// Makes an attached task reachable again by its names and through its services, after its program has
+    /// been restarted.
     async fn announce(&self, _task: TaskId) -> Result<(), NetworkError> {
         Ok(())
     }
@@ -147,7 +148,8 @@ pub trait Network: Send + Sync + 'static {
         BTreeSet::new()
     }
 
-    /// Returns the allowed sources of the [`Network::ingress_ports`] that are limited.
+    /// Returns the addresses that may connect, for those [`Network::ingress_ports`] that restrict their
+    /// sources.
     fn ingress_limits(&self) -> BTreeMap<ports::NodePort, Vec<AddressRange>> {
         BTreeMap::new()
     }

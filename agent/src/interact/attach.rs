@@ -94,8 +94,7 @@ async fn attach_to_container(
             streams
         }
         Registration::Waiting(start) => {
-            // `Begun` is sent before the wait, because the client may request the start only after receiving
-            // it.
+            // `Begun` is sent before the wait, because it tells the client that it can request the start now.
             send_begun(task_handle, terminal, options, sender).await;
             match start.await {
                 Ok(Ok(streams)) => streams,

@@ -18,8 +18,9 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 use wharf_identity::{Connected, Dialer, explain};
 
-/// Longest time until a controller has answered a read, and a write. The election of a leader takes less.
+/// Longest time until a controller has answered a read. The election of a leader takes less.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time until a controller has answered a write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Factor by which these timeouts shrink after a call has timed out, so that users do not wait long again
 /// while the controllers are unreachable.
@@ -72,6 +73,7 @@ impl Controllers {
                     return Ok(response);
                 }
                 Ok(Err(error)) => last_error = error,
+                // The deadline has passed. The error of an earlier attempt says more than a timeout.
                 Err(_) => {}
             }
             self.disconnect();
@@ -85,8 +87,12 @@ impl Controllers {
 
     /// Watches objects. The stream ends with an error if the controller fails, and the caller watches again.
     pub(super) async fn watch(&self, body: Bytes) -> Result<http::Response<Body>, Status> {
-        let response = self.send("Watch", body).await;
-        match response.and_then(|response| check_available(response.headers()).map(|()| response)) {
+        let open = async {
+            let response = self.send("Watch", body).await?;
+            check_available(response.headers())?;
+            Ok::<_, Status>(response)
+        };
+        match open.await {
             Ok(response) => {
                 self.is_unreachable.store(false, Ordering::Relaxed);
                 Ok(response)
@@ -116,9 +122,12 @@ impl Controllers {
     /// Drops the connection, and moves its controller to the end of the list, so that the next call tries
     /// another controller first.
     fn disconnect(&self) {
-        // A call that holds the lock is connecting already, which takes seconds for each controller that
-        // drops packets.
-        if let Some(connected) = self.connected.try_lock().ok().and_then(|mut connected| connected.take()) {
+        // This does not wait for the lock. A call that holds it is already connecting, which takes seconds
+        // for each controller that drops packets.
+        let Ok(mut connection) = self.connected.try_lock() else { return };
+        let previous = connection.take();
+        drop(connection);
+        if let Some(connected) = previous {
             self.dialer.demote(&connected.address);
         }
     }
@@ -137,6 +146,7 @@ fn new_request(method: &str, body: Bytes) -> Result<http::Request<Body>, Status>
 async fn receive_all(response: http::Response<Body>) -> Result<http::Response<Body>, Status> {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.map_err(|error| unreachable_controller(&error))?;
+    // The gRPC status is in the trailers, or in the headers if the response has no message.
     check_available(body.trailers().unwrap_or(&parts.headers))?;
     Ok(http::Response::from_parts(parts, Body::new(body)))
 }

@@ -44,16 +44,18 @@ pub(super) async fn interact(
         ..TaskInteraction::default()
     };
     let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
-    // The response is dropped when the client has received everything or has disconnected.
-    let (response_exists, response_dropped) = oneshot::channel::<()>();
-    // `serve_frames` takes the end of the client's frames for a disconnection. But a client that sends
-    // nothing more still receives frames, so the stream only ends with the response.
+    // `serve_frames` treats the end of `frames` as a disconnection. But a client that has closed its sending
+    // side still receives frames. So `frames` is kept pending after its real end, until the response stream
+    // is dropped: then the client has received everything or has disconnected. Dropping `response_guard`
+    // signals that moment.
+    let (response_guard, response_dropped) = oneshot::channel::<()>();
     let frames = frames.filter_map(|frame| future::ready(frame.ok()));
     let frames = frames.chain(stream::pending()).take_until(response_dropped);
     tokio::spawn(interact::serve_frames(worker, Some(builder), request, frames, sender));
     let responses = ReceiverStream::new(messages).filter_map(move |message| {
-        // The closure owns the sender, and is dropped together with the stream.
-        let _ = &response_exists;
+        // This line moves the guard into the closure, so that it is dropped together with the response
+        // stream.
+        let _ = &response_guard;
         future::ready(match message.data {
             Some(Data::Server(ServerFrame { frame: Some(Frame::Refusal(refusal)) })) => {
                 Some(Err(Status::from(refusal)))
@@ -78,7 +80,8 @@ pub(super) fn send_logs(worker: Arc<Worker>, request: LogsRequest) -> Response<R
     // The lines of a batch are ready at once, so they are sent together.
     let entries =
         ReceiverStream::new(batches).flat_map(|lines| stream::iter(lines).map(|line| Ok(to_entry(line))));
-    // The reader ends after its last batch.
+    // After the last batch, the result of the reading Tokio task is awaited. An error of it ends the
+    // response.
     let failure = stream::once(reading).filter_map(|result| {
         let reason = match result {
             Ok(read) => read.err().map(|error| error.to_string()),

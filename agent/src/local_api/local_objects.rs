@@ -4,6 +4,10 @@
 //!   stored assignment, so that `docker ps` keeps working.
 //! * When a controller does respond, `update_containers` replaces states of containers that are newer on this
 //!   node.
+//!
+//! An object that was created at a node's socket has that node in its name, so that the name is unique in the
+//! cluster: `web` on the node `a1` is `web@a1`. `local_name` returns the first part, and `creating_node` the
+//! second. Controllers represent a standalone container as a service with one task.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,29 +32,24 @@ pub(crate) struct LocalObjects {
 impl LocalObjects {
     /// Returns the requested objects.
     pub(super) fn get(&self, worker: &Worker, request: &GetRequest) -> Result<GetResponse, Status> {
-        let tasks = || {
-            let tasks = self.store.tasks().map_err(|error| Status::internal(error.to_string()))?;
-            let selected =
-                |task: &AssignedTask| request.service.is_empty() || is_named(&task.service, &request.service);
-            Ok::<_, Status>(tasks.into_iter().filter(selected).collect::<Vec<_>>())
-        };
         let objects = match request.kind() {
             Kind::Task => {
-                let tasks = tasks()?;
+                let tasks = self.load_tasks(request)?;
                 let node = self.node_name(&tasks);
                 tasks.into_iter().map(|task| self.describe_task(worker, task, &node)).collect()
             }
-            Kind::Service => describe_services(tasks()?),
+            Kind::Service => describe_services(self.load_tasks(request)?),
             Kind::Node => vec![ObjectKind::Node(self.describe_node())],
             Kind::Volume => {
                 let volumes = worker.stored_volumes().borrow().clone();
-                let node = self.node_name(&tasks()?);
+                let node = self.node_name(&self.load_tasks(request)?);
                 volumes
                     .into_iter()
                     .map(|name| ObjectKind::Volume(self.describe_volume(name, &node)))
                     .collect()
             }
-            Kind::Network => describe_networks(&tasks()?),
+            Kind::Network => describe_networks(&self.load_tasks(request)?),
+            // Only the controllers know the other kinds of objects.
             _ => return Err(Status::unavailable("no controller of the cluster responds")),
         };
         let is_selected = |object: &ObjectKind| {
@@ -68,9 +67,18 @@ impl LocalObjects {
         Ok(GetResponse { objects: objects.collect(), index: 0 })
     }
 
+    /// Returns the assigned tasks. If the request names a service, returns only the tasks of that service.
+    fn load_tasks(&self, request: &GetRequest) -> Result<Vec<AssignedTask>, Status> {
+        let tasks = self.store.tasks().map_err(|error| Status::internal(error.to_string()))?;
+        let is_selected =
+            |task: &AssignedTask| request.service.is_empty() || is_named(&task.service, &request.service);
+        Ok(tasks.into_iter().filter(is_selected).collect())
+    }
+
     /// Describes an assigned task in the form that controllers use, with its state on this node.
     fn describe_task(&self, worker: &Worker, task: AssignedTask, node: &str) -> ObjectKind {
         let status = task.id.parse().ok().and_then(|id: TaskId| Some(worker.status(id)?.report(id)));
+        // A task without a status has not been processed by the worker yet, so it counts as accepted.
         let report =
             status.unwrap_or_else(|| TaskReport { state: "accepted".to_owned(), ..TaskReport::default() });
         let container = task.container.unwrap_or_default();
@@ -89,7 +97,7 @@ impl LocalObjects {
             template: task.template_version,
             image: container.image.clone(),
             desired: task.desired,
-            // The node does not store when a task was created.
+            // The node does not store when a task was created, so the time of its status is used.
             created: report.at,
             node_state: "ready".to_owned(),
             devices: task.devices,
@@ -136,7 +144,7 @@ impl LocalObjects {
 
 /// Updates the standalone containers in an answer of the controllers to their states on this node, which is
 /// responsible for them. `find_report` returns the report of a task whose state the controllers may not know
-/// yet.
+/// yet. Only the report of a standalone container has the field `container`.
 pub(super) fn update_containers(
     response: &mut GetResponse,
     find_report: impl Fn(TaskId) -> Option<TaskReport>,
@@ -153,8 +161,8 @@ pub(super) fn update_containers(
 
 /// Sets the state of a task to the one in a report.
 fn set_state(task: &mut v1::Task, report: TaskReport) {
-    // A standalone container's report has the time of the program's last start, not the time of the last
-    // change.
+    // For a standalone container, `report.at` is the time of the program's last start, not of the last
+    // change. So it serves as the start time, unless the container has only been created.
     let has_started = report.container.as_ref().is_none_or(|container| container.phase != "created");
     task.state = report.state;
     task.message = report.message;
@@ -213,8 +221,8 @@ fn describe_networks(tasks: &[AssignedTask]) -> Vec<ObjectKind> {
     names.into_iter().map(|name| ObjectKind::Network(network(name))).collect()
 }
 
-/// Returns whether a request means the object with this name. Requests contain the names that the node's
-/// socket shows.
+/// Returns whether `requested` is this name, with or without the part that names the node. The node's socket
+/// shows names without that part, so requests usually lack it.
 fn is_named(name: &str, requested: &str) -> bool {
     name == requested || local_name(name) == requested
 }

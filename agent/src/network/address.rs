@@ -14,7 +14,8 @@ pub const IPV6_NETWORK: &str = "fd77:6861:7266:1::/96";
 /// and many configurations contain it.
 pub const DOCKER_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// Returns the IPv4 address that an IPv6 address belongs to, if it was made by [`ipv6_of`].
+/// Returns the IPv4 address that an IPv6 address belongs to, if it was made by [`ipv6_of`], which puts the
+/// IPv4 address into the last 32 bits.
 pub fn ipv4_of(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let ipv4 = Ipv4Addr::from_bits(address.to_bits() as u32);
     (ipv6_of(ipv4) == address).then_some(ipv4)
@@ -76,8 +77,8 @@ impl fmt::Display for Cidr {
     }
 }
 
-/// Returns the subnets that the agent chooses from for the node's bridge, in order of preference. They are
-/// parts of a range that is rarely used in local networks.
+/// Returns the subnets that the agent chooses from for the node's bridge, in order of preference:
+/// `10.201.0.0/20`, `10.201.16.0/20` and so on. This range is rarely used in local networks.
 pub fn subnet_candidates() -> impl Iterator<Item = Subnet> {
     let first = Ipv4Addr::new(10, 201, 0, 0).to_bits();
     // Each subnet has a prefix of 20 bits, and therefore 2^12 addresses.
@@ -115,9 +116,9 @@ impl AddressPool {
         self.subnet
     }
 
-    /// Allocates this address. Returns false if it is in use or cannot be assigned to a container. An address
-    /// outside of the subnet belongs to one container of the cluster, for which the controllers have reserved
-    /// it.
+    /// Allocates this address. Returns false if it is in use, or is the subnet's network, gateway or
+    /// broadcast address. An address outside of the subnet is accepted, because the controllers reserve such
+    /// an address for one container of the cluster.
     pub fn allocate_specific(&mut self, address: Ipv4Addr) -> bool {
         let usable = !self.subnet.contains(address)
             || (address > self.subnet.gateway() && address < self.subnet.last_address());
@@ -126,6 +127,8 @@ impl AddressPool {
 
     /// Allocates the next free address. Returns `None` if all addresses are in use.
     pub fn allocate_next(&mut self) -> Option<Ipv4Addr> {
+        // Search from `next` to the end of the subnet, and then wrap around. The gateway and the last address
+        // (broadcast) are excluded.
         let first = self.subnet.gateway().to_bits() + 1;
         let end = self.subnet.last_address().to_bits();
         let start = if (first..end).contains(&self.next) { self.next } else { first };

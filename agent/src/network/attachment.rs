@@ -101,27 +101,30 @@ impl Attachment {
         in_networks.chain([self.address.into()]).collect()
     }
 
-    /// Returns the container's routes: each of its addresses, with the destinations for which it is the
-    /// source address.
+    /// Returns the container's routes, which select the source address for each destination:
+    ///
+    /// * a default route for its main IPv4 address, and one for its main IPv6 address if it has one;
+    /// * for each other address, a route to the subnet of that address's network.
     pub(super) fn routes_with_source(&self, view: &ClusterView) -> Vec<SourceRoute> {
-        let default_sources = [Some(self.address.into()), self.ipv6_address().map(IpAddr::from)];
+        let mut default_sources = vec![IpAddr::from(self.address)];
+        if let Some(ipv6_address) = self.ipv6_address() {
+            default_sources.push(IpAddr::from(ipv6_address));
+        }
         let mut routes: Vec<SourceRoute> =
-            default_sources.into_iter().flatten().map(SourceRoute::default_route).collect();
+            default_sources.iter().copied().map(SourceRoute::default_route).collect();
         for (vni, address) in &self.addresses {
             let Some(network) = view.networks.get(vni) else { continue };
-            let others = dual_stack_addresses(*address, self.ipv6.contains(vni))
-                .filter(|source| !default_sources.contains(&Some(*source)));
-            routes.extend(
-                others.map(|source| SourceRoute {
-                    source,
-                    destination: Cidr::of_subnet(network.subnet, source),
-                }),
-            );
+            for source in dual_stack_addresses(*address, self.ipv6.contains(vni)) {
+                if !default_sources.contains(&source) {
+                    routes.push(SourceRoute { source, destination: Cidr::of_subnet(network.subnet, source) });
+                }
+            }
         }
         routes
     }
 
-    /// Returns whether other hosts may open connections to the task.
+    /// Returns whether other hosts may open connections to the task: it publishes a port, or is in a network
+    /// of the cluster.
     pub(super) fn accepts_connections(&self) -> bool {
         !self.ports.is_empty() || !self.addresses.is_empty()
     }
@@ -189,6 +192,7 @@ fn decode_attachment(bytes: &[u8]) -> Option<Attachment> {
 pub(super) struct AttachmentStore(PathBuf);
 
 impl AttachmentStore {
+    /// Creates the directory if needed, and removes temporary files from it.
     pub(super) fn open(directory: &Path) -> Result<Self, NetworkError> {
         fs::create_dir_all(directory).map_err(NetworkError::io("create", directory))?;
         // Temporary files are left by an agent that was killed while it wrote a record.

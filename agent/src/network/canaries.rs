@@ -13,7 +13,8 @@ use super::view::{ClusterView, TaskEndpoint};
 const MIN_TURNS: usize = 100;
 
 impl ClusterView {
-    /// Returns the canaries that get requests from this node.
+    /// Returns the canaries that get requests from this node. The view lists canaries among the starting
+    /// tasks, apart from the ordinary ones.
     pub(crate) fn canaries(&self) -> impl Iterator<Item = &TaskEndpoint> {
         self.starting_tasks.values().filter(|task| self.is_usable_canary(task))
     }
@@ -31,8 +32,10 @@ impl ClusterView {
 pub(super) fn mix_canaries<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
     let mut round = Vec::new();
     let mut canary_turns = 0;
+    // The length is a multiple of the number of ordinary tasks, so that all of them get the same share.
     for target in ordinary.iter().cycle().take(MIN_TURNS.next_multiple_of(ordinary.len())) {
         round.push(*target);
+        // With one more canary, would their share `canary_turns / round.len()` still be at most `percent`?
         let has_room_for_canary = (canary_turns + 1) * 100 <= percent * (round.len() + 1);
         if has_room_for_canary {
             round.push(canaries[canary_turns % canaries.len()]);

@@ -2,6 +2,8 @@
 //! configuration lists. The plugins of a list run for each container that joins the network, and again when
 //! it leaves. The agent records what the plugins have added. These records survive a restart of the machine,
 //! because plugins store allocated addresses permanently as well.
+//!
+//! In this file, a *connection* is a container's membership in one such network.
 
 mod list;
 mod plugin;
@@ -60,8 +62,9 @@ pub enum CniError {
 #[derive(Debug)]
 pub(super) struct CniRunner {
     options: CniOptions,
-    /// Connections that exist, or are being created or removed: the task and the VNI, the cluster's number
-    /// for the network.
+    /// Connections that exist, or are being created or removed, by task and VNI (the cluster's number for the
+    /// network). An entry also acts as a lock: only the caller that has inserted it may start to add or clean
+    /// up that connection.
     active: Mutex<BTreeSet<(TaskId, u32)>>,
 }
 
@@ -109,8 +112,8 @@ impl CniRunner {
         let container = Container { task, netns: Some(netns) };
         let added = self.add(&container, vni, network).await;
         if added.is_err() {
-            // The specification requires this, because the plugins that ran before the failed one have made
-            // changes.
+            // The CNI specification requires a removal after a failure, because the plugins that ran before
+            // the failed one have made changes.
             self.remove_or_log(&container, vni).await;
         }
         added
@@ -125,16 +128,16 @@ impl CniRunner {
     ) -> Result<Option<Ipv4Addr>, CniError> {
         // A plugin may have failed to remove an earlier connection.
         self.remove(container, vni).await?;
-        let in_use = self.plugin_interfaces(container.task)?;
+        let used_interfaces = self.plugin_interfaces(container.task)?;
         let mut record = Record {
             list: PluginList::find(&self.options.list_dir, &network.list)?,
             // `eth0` is the container's link to the node, so plugins get `eth1` and higher numbers.
             interface: (1..)
                 .map(|number| format!("eth{number}"))
-                .find(|name| !in_use.contains(name))
+                .find(|name| !used_interfaces.contains(name))
                 .unwrap_or_default(),
-            // The node's containers use a part of the network's addresses. Its first address is the node's
-            // own, and its last one is the broadcast address.
+            // Plugins may assign addresses only from this node's part of the network, without its first
+            // address (the node's own) and its last one (broadcast).
             runtime: json!({ "ipRanges": [[{
                 "subnet": network.subnet.to_string(),
                 "rangeStart": Ipv4Addr::from_bits(network.node_subnet.gateway().to_bits() + 1),
@@ -147,8 +150,10 @@ impl CniRunner {
         // any case.
         write_record(&path, &record)?;
         for plugin in &record.list.plugins {
-            let result = self.run_plugin(Command::Add, container, &record, plugin).await?;
-            record.result = result.unwrap_or(record.result);
+            // Each plugin receives the result of the previous one from the record.
+            if let Some(result) = self.run_plugin(Command::Add, container, &record, plugin).await? {
+                record.result = result;
+            }
         }
         write_record(&path, &record)?;
         Ok(plugin::find_container_address(&record.result))
@@ -167,12 +172,15 @@ impl CniRunner {
             Err(error) => return tracing::warn!(%error, "cannot list the connections of network plugins"),
         };
         for (task, vni) in records {
+            // A record without an active connection is a leftover.
             if self.active.lock().insert((task, vni)) {
                 self.remove_or_log(&Container { task, netns: None }, vni).await;
             }
         }
     }
 
+    /// Removes a connection and its entry in `active`. After a failure, its record stays for
+    /// `remove_leftovers`.
     async fn remove_or_log(&self, container: &Container<'_>, vni: u32) {
         let task = container.task;
         if let Err(error) = self.remove(container, vni).await {
@@ -181,6 +189,7 @@ impl CniRunner {
         self.active.lock().remove(&(task, vni));
     }
 
+    /// Runs the plugins of a recorded connection in reverse order, and deletes the record.
     async fn remove(&self, container: &Container<'_>, vni: u32) -> Result<(), CniError> {
         let path = self.record_path(container.task, vni);
         let Some(record) = read_record(&path)? else { return Ok(()) };
@@ -225,9 +234,13 @@ impl CniRunner {
     /// Returns the names of a container's interfaces that plugins have added.
     fn plugin_interfaces(&self, task: TaskId) -> Result<BTreeSet<String>, CniError> {
         let keys = self.list_records()?;
-        let keys = keys.range((task, 0)..=(task, u32::MAX));
-        let records = keys.map(|(_, vni)| read_record(&self.record_path(task, *vni)));
-        records.filter_map(|record| Some(record.transpose()?.map(|record| record.interface))).collect()
+        let mut interfaces = BTreeSet::new();
+        for (_, vni) in keys.range((task, 0)..=(task, u32::MAX)) {
+            if let Some(record) = read_record(&self.record_path(task, *vni))? {
+                interfaces.insert(record.interface);
+            }
+        }
+        Ok(interfaces)
     }
 }
 

@@ -1,19 +1,19 @@
 //! Deletes outdated entries from the kernel's connection tracking table (conntrack).
 //!
 //! The packet filter selects the target of a UDP client's first packet. The kernel then sends the client's
-//! further packets to the same target until the client pauses for some time. Some clients never do, such as
-//! log senders and telephones. So entries are outdated if they lead
+//! further packets to the same target until the client pauses for some time. Some clients never pause, such
+//! as log senders and telephones. So a UDP entry is outdated if it leads
 //!
-//! * to a task that has stopped;
-//! * from a published port to anything else than its current targets. While a service has no task, its
-//!   clients' packets get entries that lead to the node itself.
+//! * to a task that has stopped, or
+//! * from a published port to anything other than the port's current targets. This includes entries that lead
+//!   to the node itself, which clients get while a service has no task.
 //!
 //! TCP clients notice that their server no longer answers, and connect again. But the entry of an attempt
-//! that a lost task never answered stays for two minutes, and leads the next connection from the same port to
-//! that task, too. So these entries are also outdated.
+//! that a lost task never answered stays for two minutes, and leads the next connection from the same source
+//! port to that task, too. So unanswered TCP entries for stopped tasks are also outdated.
 //!
 //! The kernel has no index for such entries, and needs milliseconds even to search an empty table. So a node
-//! searches only for tasks to which it has led connections. The numbers of attributes are from
+//! searches only for tasks to which it has forwarded connections. The numbers of attributes are from
 //! `linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::BTreeSet;
@@ -70,7 +70,7 @@ pub(super) struct ConntrackCleaner {
 /// Changes that make entries outdated.
 #[derive(Debug, Default)]
 struct Changes {
-    /// Published ports that have other targets than before.
+    /// Current targets of the published UDP ports whose targets have changed, by port.
     targets: UdpTargets,
     stopped: StoppedTasks,
 }
@@ -104,7 +104,8 @@ impl ConntrackCleaner {
 
     /// Returns whether the kernel may still have outdated entries, also if another caller is deleting them.
     pub(super) fn has_work(&self) -> bool {
-        // A run locks the socket before it takes the changes.
+        // A run locks the socket before it takes the pending changes. So changes that are not applied yet
+        // always show in one of the two conditions.
         !self.pending.lock().is_empty() || self.socket.is_locked()
     }
 
@@ -132,8 +133,8 @@ fn delete_entries(socket: &mut Socket, changes: &Changes) -> nix::Result<()> {
     let node_addresses = if changes.targets.is_empty() { BTreeSet::new() } else { list_node_addresses()? };
     let is_only_tcp =
         changes.targets.is_empty() && changes.stopped.iter().all(|(protocol, _)| *protocol == Protocol::Tcp);
-    // TCP entries are outdated only if they are unanswered, so the kernel can leave out the others. Kernels
-    // before 5.15 ignore this filter.
+    // TCP entries are outdated only if they are unanswered. So if no UDP entry is concerned, the kernel is
+    // asked to list only entries without `SEEN_REPLY`. Kernels before 5.15 ignore this filter.
     let unanswered = [encode_number(STATUS, 0), encode_number(STATUS_MASK, SEEN_REPLY)];
     let filter: &[Vec<u8>] = if is_only_tcp { &unanswered } else { &[] };
     let all_families = libc::AF_UNSPEC as u8;
@@ -154,8 +155,9 @@ fn delete_entries(socket: &mut Socket, changes: &Changes) -> nix::Result<()> {
     Ok(())
 }
 
-/// Returns the request that deletes exactly this entry. Without its addresses, the kernel would delete all
-/// entries. The id spares a later entry with the same addresses.
+/// Returns the request that deletes exactly this entry. Returns `None` if the entry has no addresses, because
+/// a request without them would delete all entries. The id keeps the request from deleting a later entry with
+/// the same addresses.
 fn create_deletion(family: u8, entry: &[u8]) -> Option<Message> {
     let original = encode_nested(ORIGINAL, &[find_attribute(entry, &[ORIGINAL])?.to_vec()]);
     let copy =
@@ -211,6 +213,7 @@ fn parse_entry(entry: &[u8]) -> Option<Entry> {
     })
 }
 
+/// Returns the value of the nested attribute at `path`, if it has `N` bytes.
 fn find_array<const N: usize>(entry: &[u8], path: &[u16]) -> Option<[u8; N]> {
     find_attribute(entry, path)?.try_into().ok()
 }

@@ -1,5 +1,9 @@
 //! Supervises the DNS server process (`dns/process.rs`) from the agent: starts it, sends it updates, and
 //! restarts it if it exits.
+//!
+//! The server answers from `DnsData`, which has two parts: the *view* (the cluster's networks, services and
+//! tasks), and the settings of this node's containers, which are its *clients*. The process outlives the
+//! agent. A new process takes over the sockets of the previous one, which is called a *handover*.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -35,8 +39,8 @@ pub(crate) const DIRECTORY: &str = "names";
 const SOCKET: &str = "socket";
 /// Timeout for receiving the sockets of a running process.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest time between two attempts to start a process, so that not every change of a task waits for a
-/// failure.
+/// Shortest time between two attempts to start a process. Without it, every change of a task would wait for
+/// another start that fails.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Request from an agent or a later server process, as one line of JSON. Another version may send `HandOver`
@@ -64,7 +68,7 @@ pub(crate) struct DnsUpdate<'a> {
 }
 
 impl DnsUpdate<'_> {
-    /// Returns the data that results from the previous one.
+    /// Applies the update to the previous data, and returns the result. Parts that the update lacks are kept.
     pub(crate) fn apply_to(self, previous: &DnsData) -> DnsData {
         let mut data = self.clients.map_or_else(|| previous.clone(), Cow::into_owned);
         data.view = self.view.map_or_else(|| previous.view.clone(), Cow::into_owned);
@@ -132,7 +136,8 @@ impl Supervisor {
             ServerState::Running(_, last_sent) if Arc::ptr_eq(last_sent, &current) => return,
             _ => {}
         }
-        // If this function is cancelled, it is unknown what the process has received.
+        // The state is `NotRunning` during the exchange. If this function is cancelled, it is unknown what
+        // the process has received, so the next call then starts a new process.
         let previous = std::mem::replace(&mut *state, ServerState::NotRunning);
         let connection = if let ServerState::Running(mut connection, last_sent) = previous
             && send_data(&mut connection, &current, Some(&*last_sent)).await.is_ok()
@@ -141,14 +146,20 @@ impl Supervisor {
         } else {
             self.start_process(&current).await
         };
-        let trouble = connection
-            .as_ref()
-            .err()
-            .map(|error| format!("its DNS server cannot start: {}", format_error(error)));
-        *state = match connection {
-            Ok(connection) => ServerState::Running(connection, current),
-            Err(_) => ServerState::Failed(Instant::now()),
-        };
+        match connection {
+            Ok(connection) => {
+                *state = ServerState::Running(connection, current);
+                self.set_trouble(None);
+            }
+            Err(error) => {
+                *state = ServerState::Failed(Instant::now());
+                self.set_trouble(Some(format!("its DNS server cannot start: {}", format_error(&error))));
+            }
+        }
+    }
+
+    /// Records why no process can be started, or `None` if one runs. Logs only changes.
+    fn set_trouble(&self, trouble: Option<String>) {
         let previous_trouble = std::mem::replace(&mut *self.trouble.lock(), trouble.clone());
         if previous_trouble != trouble {
             match trouble {
@@ -165,19 +176,20 @@ impl Supervisor {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).with_context(failed)?;
         let log = format!("wharf_agent={}", LevelFilter::current());
         let address = address.to_string();
+        // `names` is the subcommand of `wharf-agent` that runs the DNS server.
         let args = ["--log", &log, "names"].map(OsStr::new);
         let process_args = [directory.as_os_str(), address.as_ref(), upstream.as_os_str()];
         let child = start(program.as_deref(), args.into_iter().chain(process_args)).await?;
         let pid = child.id().context("the process exited immediately")?;
         let socket = directory.join(pid.to_string());
-        // The task ends with the process.
+        // This Tokio task ends with the process.
         drop(tokio::spawn(supervise(Arc::downgrade(self), child)));
         let mut connection = Connection::open(&socket).await.with_context(failed)?;
         // With its first data, the process starts to answer queries and tells all previous processes to exit.
         send_data(&mut connection, data, None).await.with_context(failed)?;
         fs::rename(&socket, directory.join(SOCKET)).with_context(failed)?;
-        // Delete the sockets that other processes left because their agent stopped while it started them.
-        // These processes were told to exit too.
+        // An earlier agent may have stopped while it started a process, whose socket is then still here. Such
+        // processes were told to exit, too, so their sockets are deleted.
         let entries = fs::read_dir(directory).with_context(failed)?.flatten();
         for entry in entries.filter(|entry| entry.file_name() != SOCKET) {
             fs::remove_file(entry.path()).with_context(failed)?;
@@ -209,7 +221,9 @@ pub(super) async fn choose_port(run_dir: &Path, bridge: &str, gateway: Ipv4Addr)
     {
         return address.port();
     }
-    // An administrator may have opened a firewall only for the standard port.
+    // Normally, the server listens on `OWN_DNS_PORT`, to which the packet filter redirects queries, so that
+    // port 53 stays free for other name servers. But an administrator may have opened a firewall only for
+    // port 53. That port is then used, if it is free.
     let standard = (gateway, DNS_PORT);
     let needs_standard_port = blocks_dns_port(bridge, OWN_DNS_PORT).await
         && !blocks_dns_port(bridge, DNS_PORT).await
@@ -218,8 +232,9 @@ pub(super) async fn choose_port(run_dir: &Path, bridge: &str, gateway: Ipv4Addr)
     if needs_standard_port { DNS_PORT } else { OWN_DNS_PORT }
 }
 
-/// Returns the address at which a running process of any version listens. The process continues, because the
-/// handover is not completed.
+/// Returns the address at which a running process listens. It requests a handover, which every version
+/// understands, and reads the address of the received socket. The process continues, because the handover is
+/// not completed.
 fn ask_for_address(socket: &Path) -> io::Result<SocketAddr> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
@@ -229,7 +244,7 @@ fn ask_for_address(socket: &Path) -> io::Result<SocketAddr> {
 }
 
 /// Copies the log of a DNS server process to the agent's log. Starts another process if this one exits
-/// without being replaced.
+/// without being replaced. The future is boxed, because it calls `Supervisor::update`, which spawns it again.
 fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         if let Some(mut log) = child.stderr.take() {
@@ -257,6 +272,8 @@ async fn send_data(
     data: &DnsData,
     last_sent: Option<&DnsData>,
 ) -> io::Result<()> {
+    // `between` returns `None` if the difference cannot be expressed as a change. The whole view is then
+    // sent.
     let change = last_sent.and_then(|last_sent| ViewChange::between(&last_sent.view, &data.view));
     let view = change.is_none().then_some(Cow::Borrowed(&data.view));
     let clients =

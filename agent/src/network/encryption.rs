@@ -5,7 +5,8 @@
 //!
 //! * the kernel's WireGuard (`kernel`), which is preferred;
 //! * the *encryption process* (`process_client`), a WireGuard in user space that outlives the agent. It is
-//!   used if the kernel has no WireGuard or the peers need the process, and for as long as it keeps running.
+//!   used if the kernel has no WireGuard, or if this node is or needs a relay (a node that forwards packets
+//!   between two others), which only the process can do. Once it runs, it stays in use.
 //!
 //! With the kernel's WireGuard, a node has a current key and a next key. The controllers distribute both, so
 //! other nodes accept the next key as soon as it comes into use.
@@ -32,10 +33,11 @@ use crate::network::netlink::{KernelWireguard, Netlink};
 use crate::network::wireguard::{
     Key, Keys, Peers, Request, SOCKET, WIREGUARD_DEVICE, WireguardDevice, derive_key_address,
 };
-use kernel::KernelDevice;
+use kernel::{AppliedKeys, KernelDevice};
 use process_client::ProcessClient;
 
-/// Duration of a connection to the controllers after which other nodes are sure to know this node's next key.
+/// Time for which the agent must have been connected to the controllers before other nodes are sure to know
+/// this node's next key.
 const PROPAGATION_TIME: Duration = Duration::from_secs(60);
 
 /// Options for encryption.
@@ -119,30 +121,32 @@ impl Encryption {
         let request =
             Request::SetPeers { tunnel_address, node_address, peers: peers.nodes.clone(), key_lifetime };
         let client = ProcessClient(&self.options);
-        // A process of an older version is replaced only if a peer is behind NAT, because the new process has
-        // another key.
-        let passes_nat = peers.needs_process || peers.nodes.iter().any(|peer| peer.way.passes_nat());
-        let is_usable = !passes_nat || client.send_if_running(&Request::ConfirmNatSupport).await.is_some();
-        let process_key = if is_usable { client.send_if_running(&request).await } else { None };
-        let AppliedPeers { keys, source, is_created, previous_key } = match process_key {
-            Some(key) => AppliedPeers {
+        // A running process stays in use, because a new one would have another key. The exception is an older
+        // version without support for NAT, which is replaced if NAT or a relay is involved.
+        let needs_nat_support = peers.needs_process || peers.nodes.iter().any(|peer| peer.way.passes_nat());
+        let may_use_running_process =
+            !needs_nat_support || client.send_if_running(&Request::ConfirmNatSupport).await.is_some();
+        let applied = if may_use_running_process && let Some(key) = client.send_if_running(&request).await {
+            AppliedPeers {
                 keys: Keys::from(key),
                 source: tunnel_address,
                 is_created: false,
                 previous_key: None,
-            },
-            None => self.apply_without_running_process(netlink, &peers, node_address, &request).await?,
+            }
+        } else {
+            self.apply_without_running_process(netlink, &peers, node_address, &request).await?
         };
+        let AppliedPeers { keys, source, is_created, previous_key } = applied;
         let device =
             WireguardDevice { address: tunnel_address, source, mtu: calculate_wireguard_mtu(underlay_mtu) };
-        // Unchanged settings are not written. The kernel would send a notification all the same, and each
-        // notification makes the router compare all networks.
+        // Unchanged settings are not written again. The kernel would send a notification even so, and each
+        // notification makes the router compare all networks with the kernel.
         if is_created || self.device() != Some(device) {
             netlink.configure_wireguard(WIREGUARD_DEVICE, device).await?;
             *self.device.lock() = Some(device);
         }
-        // The route now has the address of the new key as its source, so nothing uses the previous address
-        // any more.
+        // After a key rotation, the device's route has the address of the new key as its source. So the
+        // address of the previous key is unused, and is removed.
         if let Some(key) = previous_key {
             netlink
                 .remove_address(netlink.link_index(WIREGUARD_DEVICE).await?, derive_key_address(key).into())
@@ -162,13 +166,14 @@ impl Encryption {
         node_address: Ipv4Addr,
         request: &Request,
     ) -> Result<AppliedPeers, NetworkError> {
-        // The periodic check of the keys can notice a missing device before the router's comparison with the
-        // kernel does.
+        // The router normally notices and logs a deleted device, but the periodic check of the keys may come
+        // first. The device is created again below.
         if self.device().is_some() && netlink.find_link(WIREGUARD_DEVICE).await?.is_none() {
             tracing::warn!("the WireGuard device is missing: repairing it");
         }
         create_directory(&self.options.directory).map_err(failed)?;
         let kernel_device = if peers.needs_process {
+            // The process creates a device of the same name, so an existing one is deleted.
             netlink.delete_link(WIREGUARD_DEVICE).await?;
             KernelWireguard::Unavailable
         } else {
@@ -184,7 +189,7 @@ impl Encryption {
             });
         }
         let mut kernel = KernelDevice::open(&self.options.directory).map_err(failed)?;
-        let (keys, previous_key) = kernel.set_peers(&peers.nodes, self.max_key_age()).await?;
+        let AppliedKeys { keys, previous_key } = kernel.set_peers(&peers.nodes, self.max_key_age()).await?;
         Ok(AppliedPeers {
             keys,
             source: derive_key_address(keys.key),
@@ -193,9 +198,9 @@ impl Encryption {
         })
     }
 
-    /// Returns the age at which the next key replaces the current one, or `None` while other nodes may not
-    /// know it yet. If keys live shorter than [`PROPAGATION_TIME`], a connection for the lifetime of a key is
-    /// enough.
+    /// Returns the age at which the next key replaces the current one. Returns `None`, which postpones the
+    /// rotation, while other nodes may not know the next key yet: until the agent has been connected for
+    /// [`PROPAGATION_TIME`], or for the lifetime of a key if that is shorter.
     fn max_key_age(&self) -> Option<Duration> {
         let key_lifetime = self.options.key_lifetime;
         let connected_since = (*self.connected_since.lock())?;

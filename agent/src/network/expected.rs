@@ -5,6 +5,10 @@
 //! To detect drift, the router reads the kernel's configuration, creates a `Comparison`, adds each network
 //! and container, and repairs the `Difference`s that `finish` returns. The router also uses the `list_*`
 //! functions when it first configures a network, so it compares exactly what it has set up.
+//!
+//! Each node has its own subnet in a network, and uses the first address of that subnet itself. A *tunnel* is
+//! a VXLAN device that leads to the other nodes of a network, its *peers*. The *ingress* network carries
+//! connections to published ports between nodes. Links are identified by their index, a `u32`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -37,10 +41,12 @@ pub(super) fn list_network_entries(network: &NetworkConfig, bridge: u32, tunnel:
     let mut entries = Vec::new();
     for address in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
         entries.push(Entry::host_address(tunnel.unwrap_or(bridge), address));
-        // Virtual IPs have no routes of their own. The packet filter translates packets that the node itself
-        // sends to them.
+        // Virtual IPs have no routes of their own. This route to the whole network lets the node itself send
+        // packets to them, which the packet filter then translates.
         let route = Route::on_link(Cidr::of_subnet(network.subnet, address), bridge);
         entries.push(Entry::Route(Route { source: Some(address), ..route }));
+        // `list_peer_entries` adds one routing rule for the replies to each peer. These two rules surround
+        // them.
         if network.is_ingress && tunnel.is_some() {
             entries.extend(ReplyRule::list_skip_rules(address.is_ipv6()).map(Entry::Rule));
         }
@@ -48,9 +54,12 @@ pub(super) fn list_network_entries(network: &NetworkConfig, bridge: u32, tunnel:
     entries
 }
 
-/// Returns the entries that lead through the VXLAN device `link` to the subnet of another node, which has the
-/// first address of the subnet itself: a route through this address, a neighbour entry with the node's
-/// hardware address, and the endpoint of the tunnel for this hardware address.
+/// Returns the entries that lead through the VXLAN device `link` to the subnet of another node. That node's
+/// own address in the subnet serves as the gateway. The entries are:
+///
+/// * a route to the subnet through the gateway;
+/// * a neighbour entry that maps the gateway to the node's hardware address;
+/// * the tunnel endpoint for this hardware address.
 pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerNode) -> Vec<Entry> {
     let mac_address = derive_mac_address(peer.subnet.network_address());
     let mut entries = vec![Entry::TunnelEndpoint { link, mac_address, endpoint: peer.address }];
@@ -58,7 +67,7 @@ pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerN
         entries.push(Entry::Neighbour { link, address: gateway, mac_address });
         if gateway.is_ipv6() {
             // Unlike IPv4, IPv6 rejects a gateway that has a better route by another link, even with the
-            // onlink flag.
+            // onlink flag. So the gateway gets a host route on this link.
             entries.push(Entry::Route(Route::on_link(Cidr::host(gateway), link)));
         }
         let route = Route::through(gateway, Cidr::of_subnet(peer.subnet, gateway), link);
@@ -66,7 +75,9 @@ pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerN
             mtu: peer.route_mtu.map(|mtu| fit_route_mtu(mtu, gateway)),
             ..route
         }));
-        // Replies to connections that the peer accepted at a published port return through the peer.
+        // Replies to connections that the peer accepted at a published port must return through the peer. So
+        // each peer has a routing table with a default route, and a rule that selects it. Both are numbered
+        // by the position of the peer's subnet in the network.
         if network.is_ingress {
             let position = calculate_position(network.subnet, peer.subnet);
             let route = Route::through(gateway, Cidr::default_route(gateway), link);
@@ -77,8 +88,8 @@ pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerN
     entries
 }
 
-/// Returns the routes to an address of another node's container that is not in `peer_subnet`, the node's
-/// subnet.
+/// Returns the routes to a container on another node whose `address` a user has chosen outside of that node's
+/// subnet, `peer_subnet`.
 pub(super) fn list_fixed_address_routes(
     network: &NetworkConfig,
     link: u32,
@@ -200,13 +211,14 @@ impl<'a> Comparison<'a> {
         comparison
     }
 
-    /// Compares a link, and returns its index if it exists.
+    /// Compares a link. Returns its index, or `None` if it is missing or has to be created again.
     fn add_link(&mut self, name: &str, role: LinkRole, settings: LinkSettings) -> Option<u32> {
         let Some(link) = self.kernel.links.get(name) else {
             self.link_differences.push(Difference::MissingLink(name.to_owned(), role));
             return None;
         };
-        if matches!(role, LinkRole::Tunnel(_, _, VxlanTransport::Direct(source)) if link.source != Some(source))
+        if let LinkRole::Tunnel(_, _, VxlanTransport::Direct(node_address)) = &role
+            && link.source != Some(*node_address)
         {
             self.link_differences.push(Difference::OutdatedTunnel(name.to_owned(), role));
             return None;
@@ -232,7 +244,9 @@ impl<'a> Comparison<'a> {
             _ => None,
         });
         let uplink = index.and_then(|index| self.kernel.find_link(index));
-        self.sysctls.extend(uplink.map(|link| Sysctl::forward_from(&link.name)));
+        if let Some(link) = uplink {
+            self.sysctls.push(Sysctl::forward_from(&link.name));
+        }
     }
 
     pub(super) fn add_wireguard(&mut self, device: WireguardDevice) {
@@ -255,34 +269,52 @@ impl<'a> Comparison<'a> {
         if network.ipv6 && bridge.is_some() {
             self.sysctls.push(Sysctl::enable_ipv6(&self.bridge.name));
         }
-        // An unencrypted network may have a second, encrypted tunnel for some of its peers.
         let main_tunnel = network.select_tunnel(network.encrypted);
-        let second_tunnel = network.needs_second_tunnel().then(|| network.select_tunnel(true));
-        for tunnel in [main_tunnel].into_iter().chain(second_tunnel) {
-            let Some(transport) = choose_transport(&tunnel) else {
-                // Without the main tunnel, the node's addresses are on the bridge.
-                let is_main_tunnel = tunnel.encrypted == network.encrypted;
-                if is_main_tunnel && let Some(bridge) = bridge {
-                    self.entries.extend(list_network_entries(&tunnel, bridge, None));
+        match choose_transport(&main_tunnel) {
+            Some(transport) => self.add_tunnel(vni, network, &main_tunnel, transport, bridge),
+            // Without the main tunnel, the node's addresses are on the bridge.
+            None => {
+                if let Some(bridge) = bridge {
+                    self.entries.extend(list_network_entries(&main_tunnel, bridge, None));
                 }
-                continue;
-            };
-            let name = tunnel.device_name(vni);
-            let mac_address = Some(derive_mac_address(tunnel.node_subnet.network_address()));
-            // The MTU follows the paths between the nodes, and is corrected together with the MTU of
-            // containers.
-            let settings = LinkSettings { mac_address, group: Some(self.bridge.tunnel_group()), mtu: None };
-            let role = LinkRole::Tunnel(vni, tunnel.clone(), transport);
-            let Some(link) = self.add_link(&name, role, settings) else { continue };
-            self.sysctls.extend(list_tunnel_sysctls(&name, &tunnel));
-            if let Some(bridge) = bridge {
-                self.entries.extend(list_network_entries(&tunnel, bridge, Some(link)));
             }
-            for peer in network.peers.values().filter(|peer| network.find_tunnel_to(peer) == tunnel) {
-                self.entries.extend(list_peer_entries(&tunnel, link, peer));
-                for address in &peer.fixed_addresses {
-                    self.entries.extend(list_fixed_address_routes(&tunnel, link, peer.subnet, *address));
-                }
+        }
+        // An unencrypted network has a second, encrypted tunnel if some peers are only reached through
+        // WireGuard.
+        if network.needs_second_tunnel() {
+            let encrypted = true;
+            let second_tunnel = network.select_tunnel(encrypted);
+            if let Some(transport) = choose_transport(&second_tunnel) {
+                self.add_tunnel(vni, network, &second_tunnel, transport, bridge);
+            }
+        }
+    }
+
+    /// Adds one VXLAN device of `network`, with the peers that it reaches. `tunnel` is the configuration of
+    /// this device. `bridge` is the index of the node's bridge, or `None` if that is missing.
+    fn add_tunnel(
+        &mut self,
+        vni: u32,
+        network: &NetworkConfig,
+        tunnel: &NetworkConfig,
+        transport: VxlanTransport,
+        bridge: Option<u32>,
+    ) {
+        let name = tunnel.device_name(vni);
+        let mac_address = Some(derive_mac_address(tunnel.node_subnet.network_address()));
+        // The MTU is not compared here. It follows the paths between the nodes, and is corrected together
+        // with the MTU of containers.
+        let settings = LinkSettings { mac_address, group: Some(self.bridge.tunnel_group()), mtu: None };
+        let role = LinkRole::Tunnel(vni, tunnel.clone(), transport);
+        let Some(link) = self.add_link(&name, role, settings) else { return };
+        self.sysctls.extend(list_tunnel_sysctls(&name, tunnel));
+        if let Some(bridge) = bridge {
+            self.entries.extend(list_network_entries(tunnel, bridge, Some(link)));
+        }
+        for peer in network.peers.values().filter(|peer| network.find_tunnel_to(peer) == *tunnel) {
+            self.entries.extend(list_peer_entries(tunnel, link, peer));
+            for address in &peer.fixed_addresses {
+                self.entries.extend(list_fixed_address_routes(tunnel, link, peer.subnet, *address));
             }
         }
     }
@@ -329,11 +361,13 @@ impl<'a> Comparison<'a> {
                 *claims.entry((route.table, route.destination)).or_default() += 1;
             }
         }
-        entries.retain(|entry| match entry {
-            Entry::Route(route) if claims[&(route.table, route.destination)] > 1 => false,
-            _ => !kernel.entries.contains(entry),
-        });
-        differences.extend(entries.into_iter().map(Difference::MissingEntry));
+        for entry in entries {
+            let is_disputed =
+                matches!(&entry, Entry::Route(route) if claims[&(route.table, route.destination)] > 1);
+            if !is_disputed && !kernel.entries.contains(&entry) {
+                differences.push(Difference::MissingEntry(entry));
+            }
+        }
         filter.routes = claims.into_keys().collect();
         Findings { differences, filter, sysctls }
     }

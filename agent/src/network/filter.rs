@@ -48,7 +48,8 @@ pub(super) struct PacketFilter {
     bridge: BridgeConfig,
     nftables: Arc<Nftables>,
     table: Arc<Mutex<Table>>,
-    /// Cached listing of a chain that is never empty. It shows cheaply whether the table was flushed.
+    /// Cached listing of the *guard chain*, a chain that is never empty. It shows cheaply whether another
+    /// program has flushed the table.
     guard_chain: Listing,
     /// Addresses of tasks that may have connections of which the table has no record.
     unrecorded: parking_lot::Mutex<BTreeSet<IpAddr>>,
@@ -62,6 +63,8 @@ pub(super) struct PacketFilter {
 #[derive(Debug)]
 struct Table {
     rules: Rules,
+    /// Whether the installed `nft` needs numbers with swapped bytes, which works around a bug of old
+    /// versions.
     byte_order: ByteOrder,
     /// Set if the kernel may have other rules, so that the whole table has to be written.
     is_outdated: bool,
@@ -97,20 +100,22 @@ impl PacketFilter {
         Ok(filter)
     }
 
-    /// Applies the rules for the inputs that `current` returns. Returns the published UDP ports that now have
-    /// other targets.
+    /// Applies the rules for the inputs (the cluster's view and this node's containers) that `read_inputs`
+    /// returns. It is called under the lock, so that older inputs never overwrite newer ones. Returns the
+    /// published UDP ports that now have other targets.
     pub(super) async fn apply(
         &self,
-        current: impl FnOnce() -> Inputs + Send,
+        read_inputs: impl FnOnce() -> Inputs + Send,
     ) -> Result<UdpTargets, NetworkError> {
         let mut table = self.table.clone().lock_owned().await;
-        let previous = table.rules.inputs().clone();
-        let update = table.rules.update(current());
+        let previous_inputs = table.rules.inputs().clone();
+        let update = table.rules.update(read_inputs());
         table.changed_targets.extend(update.udp_targets);
         let changes = update.changes;
         let nftables = self.nftables.clone();
         let is_small = changes.len() <= MAX_INLINE_CHANGES;
-        // The table stays locked until the transaction has ended, also if this function is cancelled.
+        // The closure owns the lock, so the table stays locked until the transaction has ended, even if this
+        // function is cancelled. An outdated table skips the commit, because it is rewritten below.
         let commit = move || {
             if !table.is_outdated
                 && let Err(error) = nftables.commit(&changes)
@@ -123,24 +128,28 @@ impl PacketFilter {
         let failed = |error| NetworkError::Other(format!("cannot update the packet filter: {error}"));
         let mut table = if is_small { commit() } else { spawn_blocking(commit).await.map_err(failed)? };
         if table.is_outdated {
-            self.mark_tasks_unrecorded(&previous);
+            // `write_table` marks the current tasks. The tasks that this update has removed lose their
+            // records, too.
+            self.mark_tasks_unrecorded(&previous_inputs);
             self.write_table(&mut table).await?;
             table.mark_all_targets_changed();
         }
         Ok(std::mem::take(&mut table.changed_targets))
     }
 
-    /// Replaces the whole table with `nft`. A probe first shows in which byte order this version of `nft`
-    /// writes elements.
+    /// Replaces the whole table with `nft`.
     async fn write_table(&self, table: &mut Table) -> Result<(), NetworkError> {
         self.mark_tasks_unrecorded(table.rules.inputs());
+        // Old versions of `nft` swap the bytes of some keys. To detect that, let `nft` add a test element,
+        // and look it up through netlink with the correct byte order.
         let (probe, key) = ByteOrder::create_probe(&self.bridge.name);
         run_nft(&probe).await?;
         let is_swapped = self.nftables.has_element(&key) == Ok(false);
         table.byte_order = if is_swapped { ByteOrder::Swapped } else { ByteOrder::Correct };
+        // The transaction of `nft` counts as foreign, because it does not use the agent's netlink socket. So
+        // one more foreign transaction than before is expected.
         let before = self.nftables.count_foreign_transactions();
         run_nft(&table.rules.render(&self.bridge, table.byte_order)).await?;
-        // The transaction of `nft` counts as foreign, because it does not use the agent's netlink socket.
         *self.known_foreign_changes.lock() = before.map(|count| count.wrapping_add(1));
         table.is_outdated = false;
         Ok(())
@@ -174,6 +183,7 @@ impl PacketFilter {
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let key = Key::of_reached_task(*address, protocol);
                 let is_recorded = self.nftables.has_element(&key);
+                // If the lookup has failed, the task counts as reached, too.
                 if is_unrecorded || is_recorded != Ok(false) {
                     reached.insert((protocol, *address));
                 }
@@ -182,7 +192,7 @@ impl PacketFilter {
                 }
             }
         }
-        // A record that stays only causes one needless search.
+        // An error is ignored, because a record that stays only causes one needless search.
         let _ = self.nftables.commit(&deletions);
         reached
     }
@@ -191,8 +201,8 @@ impl PacketFilter {
     /// it.
     pub(super) async fn check_guard_chain(&self) {
         let mut table = self.table.lock().await;
-        // The guard chain always has rules that end with `accept`, so without them the table was flushed.
-        // (The line with its policy ends with a semicolon.)
+        // The guard chain always has rules that end with `accept`, so without them the table was flushed. The
+        // chain's header has `policy accept;`, which does not match, because of its semicolon.
         if !self.guard_chain.read().await.is_ok_and(|rules| rules.contains("accept\n")) {
             let name = &self.bridge.name;
             tracing::warn!(
@@ -219,7 +229,9 @@ impl PacketFilter {
                 "the packet filter's table is wrong: creating it again"
             );
             let mut table = self.table.lock().await;
+            // The incrementally updated rules may be wrong themselves, so they are computed from scratch.
             table.rules = Rules::new(table.rules.inputs().clone());
+            // If the write fails, this flag makes the next `apply` try again.
             table.is_outdated = true;
             table.mark_all_targets_changed();
             self.write_table(&mut table).await?;
@@ -250,7 +262,8 @@ impl PacketFilter {
 }
 
 impl Table {
-    /// Notes that UDP packets may have had no target, or a wrong one.
+    /// Makes `apply` report all published UDP ports as changed, so that their conntrack entries are checked.
+    /// While the table was wrong, their packets may have had no target, or a wrong one.
     fn mark_all_targets_changed(&mut self) {
         self.changed_targets.extend(self.rules.udp_targets().clone());
     }

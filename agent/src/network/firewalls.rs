@@ -4,8 +4,8 @@
 //! * In iptables, which Docker, ufw and many cloud images use, the agent adds chains of its own that accept
 //!   these packets ([`jumps`]). This is called *opening* the firewall.
 //! * The agent does not change firewalld or nftables tables that an administrator wrote. It only evaluates
-//!   their rules ([`ruleset`]). If they block containers, the node reports this as its trouble, and takes no
-//!   new tasks.
+//!   their rules against typical packets, called probes ([`ruleset`]). If they block containers, the node
+//!   reports this as its *trouble*, which keeps it from taking new tasks.
 
 mod iptables;
 mod jumps;
@@ -30,6 +30,7 @@ use jumps::{Listing, OwnChain};
 use ruleset::{Probe, Ruleset};
 
 const FIREWALLD_TABLE: &str = "inet firewalld";
+/// Command that makes firewalld trust the links to containers (`wh…`) and the tunnels to other nodes (`vx…`).
 const TRUST_LINKS: &str = "firewall-cmd --permanent --zone=trusted --add-interface=wh+ --add-interface=vx+";
 
 /// Makes other packet filters accept the traffic of containers, and finds the filters that block this traffic
@@ -53,6 +54,14 @@ struct Check {
     /// Version of the rules before the check.
     version: Option<Version>,
     blockage: Option<BlockingFirewall>,
+}
+
+impl Check {
+    /// Returns whether this result still holds for rules with `version`, which is `None` if it is unknown.
+    fn is_reusable(&self, version: Option<&Version>) -> bool {
+        let needs_retry = self.blockage.as_ref().is_some_and(|blockage| blockage.needs_retry);
+        version.is_some() && self.version.as_ref() == version && !needs_retry
+    }
 }
 
 /// Values that change with everything that a check depends on. Reading them starts no process.
@@ -93,19 +102,14 @@ impl Firewalls {
     pub(super) async fn accept_containers(&self, ipv6: bool) {
         let mut last_check = self.last_check.lock().await;
         let version = self.read_version(ipv6);
-        let is_current = |last: &&Check| {
-            version.is_some()
-                && last.version == version
-                && last.blockage.as_ref().is_none_or(|blockage| !blockage.needs_retry)
+        let blockage = match &*last_check {
+            Some(last) if last.is_reusable(version.as_ref()) => last.blockage.clone(),
+            _ => self.open_firewalls(ipv6).await,
         };
-        let blockage = match last_check.as_ref().filter(is_current) {
-            Some(last) => last.blockage.clone(),
-            None => self.open_firewalls(ipv6).await,
-        };
-        // Firewalls block everything for a moment while they reload, so only a second check confirms a new
-        // blockage.
-        let is_confirmed = last_check.as_ref().is_none_or(|last| last.blockage.is_some());
-        self.report(if is_confirmed { blockage.as_ref() } else { None });
+        // Firewalls block everything for a moment while they reload. So if the previous check has found no
+        // blockage, a new one is not reported until the next check confirms it.
+        let was_unblocked = last_check.as_ref().is_some_and(|last| last.blockage.is_none());
+        self.report(if was_unblocked { None } else { blockage.as_ref() });
         *last_check = Some(Check { version, blockage });
     }
 
@@ -131,23 +135,35 @@ impl Firewalls {
         Ok(())
     }
 
-    /// Returns `None` if the kernel does not tell the version.
+    /// Returns the current version of all rules, or `None` if the kernel does not report a part of it.
     fn read_version(&self, ipv6: bool) -> Option<Version> {
-        let families = [false, true].into_iter().filter(|ipv6| legacy::has_filter_table(*ipv6));
-        let legacy = families.map(|ipv6| legacy::hash_filter_table(ipv6).ok()).collect::<Option<_>>()?;
+        let mut legacy = Vec::new();
+        for is_ipv6_table in [false, true] {
+            if legacy::has_filter_table(is_ipv6_table) {
+                legacy.push(legacy::hash_filter_table(is_ipv6_table).ok()?);
+            }
+        }
         Some(Version { nftables: self.nftables.count_foreign_transactions()?, legacy, ipv6 })
     }
 
+    /// Returns the chains that the agent needs in one variant of iptables.
     fn list_own_chains(&self, tool: Iptables) -> [OwnChain; 2] {
+        // The DNS server listens only at an IPv4 address.
         let dns_server = (!tool.ipv6).then_some(self.dns_server);
         [OwnChain::for_forwarding(&self.bridge), OwnChain::for_input(&self.bridge, dns_server)]
     }
 
-    /// Opens iptables. Returns the first firewall that still blocks containers.
+    /// Opens each variant of iptables that is in use, and then examines the nftables tables of other
+    /// programs. Returns the first firewall that still blocks containers.
     async fn open_firewalls(&self, ipv6: bool) -> Option<BlockingFirewall> {
-        let chains = list_chains().await.inspect_err(|error| self.warn_of_unread_rules(error));
-        let chains = chains.unwrap_or_default();
-        let mut blockage = None;
+        let chains = match list_chains().await {
+            Ok(chains) => chains,
+            Err(error) => {
+                self.warn_of_unread_rules(&error);
+                Ruleset::default()
+            }
+        };
+        let mut first_blockage = None;
         for tool in Iptables::ALL {
             let is_in_use = match tool.backend {
                 Backend::Nftables => ["INPUT", "FORWARD", jumps::DOCKER_CHAIN]
@@ -156,23 +172,27 @@ impl Firewalls {
                 Backend::Legacy => legacy::has_filter_table(tool.ipv6),
             };
             if is_in_use {
-                let remaining = self.open_iptables(tool).await;
+                let blockage = self.open_iptables(tool).await;
                 // A blockage of IPv6 matters only if containers use IPv6.
                 if ipv6 || !tool.ipv6 {
-                    blockage = blockage.or(remaining);
+                    first_blockage = first_blockage.or(blockage);
                 }
             }
         }
         for table in list_foreign_tables(&chains, &self.bridge) {
             match list_table(table).await {
-                Ok(rules) => blockage = blockage.or(self.examine_table(table, &rules, ipv6)),
+                Ok(rules) => {
+                    let blockage = self.examine_table(table, &rules, ipv6);
+                    first_blockage = first_blockage.or(blockage);
+                }
                 Err(error) => self.warn_of_unread_rules(&error),
             }
         }
-        blockage
+        first_blockage
     }
 
-    /// Adds or repairs the agent's chains and jumps. Returns a blockage if that is necessary and fails.
+    /// Adds or repairs the agent's chains and the jumps to them. Returns a blockage if a repair fails without
+    /// which the packets of containers are dropped.
     async fn open_iptables(&self, tool: Iptables) -> Option<BlockingFirewall> {
         let read = async {
             let program = tool.find_program().await?;
@@ -229,11 +249,19 @@ impl Firewalls {
                     .to_owned(),
             );
         }
-        let probes = [Probe::Forward { ipv6: false }, Probe::Dns { port: self.dns_server.port() }];
-        let mut probes = probes.into_iter().chain(ipv6.then_some(Probe::Forward { ipv6: true }));
-        probes.find_map(|probe| Some(describe_blockage(table, rules.find_blocking_chain(probe)?, probe)))
+        let mut probes = vec![Probe::Forward { ipv6: false }, Probe::Dns { port: self.dns_server.port() }];
+        if ipv6 {
+            probes.push(Probe::Forward { ipv6: true });
+        }
+        for probe in probes {
+            if let Some(chain) = rules.find_blocking_chain(probe) {
+                return Some(describe_blockage(table, chain, probe));
+            }
+        }
+        None
     }
 
+    /// Sets the node's trouble, and logs it if it has changed.
     fn report(&self, blockage: Option<&BlockingFirewall>) {
         let cause = blockage.map(|blockage| blockage.cause.clone());
         let previous_cause = std::mem::replace(&mut *self.trouble.lock(), cause.clone());
@@ -266,6 +294,7 @@ pub(super) async fn blocks_dns_port(bridge: &str, port: u16) -> bool {
     for table in list_foreign_tables(&chains, bridge) {
         let rules = list_table(table).await.unwrap_or_default();
         let chain = rules.find_blocking_chain(Probe::Dns { port });
+        // The chain `INPUT` of iptables does not count, because the agent opens it itself.
         if chain.is_some_and(|chain| (table, chain) != ("ip filter", "INPUT")) {
             return true;
         }
@@ -273,6 +302,7 @@ pub(super) async fn blocks_dns_port(bridge: &str, port: u16) -> bool {
     false
 }
 
+/// Returns the cause and the remedy for a chain that drops `probe`.
 fn describe_blockage(table: &str, chain: &str, probe: Probe) -> BlockingFirewall {
     let chain = format!("{table} {chain}");
     let save = "and add that to the file that the rules are loaded from";
@@ -319,10 +349,10 @@ async fn list_chains() -> Result<Ruleset> {
     read_ruleset("list chains").await
 }
 
-/// Lists the chains and rules of a table; none if the table is dormant.
+/// Lists the chains and rules of a table. Returns none if the table is dormant, that is switched off.
 async fn list_table(table: &str) -> Result<Ruleset> {
     let command = format!("list table {table}");
-    // nft 1.0.6 prints wrong flags of tables in JSON.
+    // The flags are read from the text format, because nft 1.0.6 prints wrong flags of tables in JSON.
     let text = run_listing(&command).await?;
     let is_dormant = text.lines().any(|line| line.starts_with("\tflags ") && line.contains("dormant"));
     if is_dormant { Ok(Ruleset::default()) } else { read_ruleset(&command).await }

@@ -38,13 +38,12 @@ impl PluginList {
         let capabilities = config.remove("capabilities");
         let is_supported =
             |name: &str| capabilities.as_ref().and_then(|all| all.get(name)) == Some(&Value::Bool(true));
-        let runtime_config: Map<String, Value> = runtime
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| is_supported(name))
-            .map(|(k, v)| (k.clone(), v.clone()))
-            .collect();
+        let mut runtime_config = Map::new();
+        if let Some(values) = runtime.as_object() {
+            for (name, value) in values.iter().filter(|(name, _)| is_supported(name)) {
+                runtime_config.insert(name.clone(), value.clone());
+            }
+        }
         if !runtime_config.is_empty() {
             config.insert("runtimeConfig".to_owned(), runtime_config.into());
         }
@@ -88,6 +87,7 @@ impl PluginLists {
                 Err(error) => drop(invalid.insert(path, error.to_string())),
             }
         }
+        // Only errors that the previous call has not seen are logged.
         for (path, error) in invalid.iter().filter(|(path, error)| self.invalid.get(*path) != Some(*error)) {
             tracing::warn!(path = %path.display(), error, "invalid configuration list of network plugins");
         }

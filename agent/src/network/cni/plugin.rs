@@ -57,15 +57,13 @@ impl PluginRun<'_> {
             directories: path.to_string_lossy().into_owned(),
         })?;
         let failed = |cause: String| CniError::PluginFailed { name: name.to_owned(), cause };
+        let operation = match self.command {
+            Command::Add => "ADD",
+            Command::Del => "DEL",
+        };
         let mut command = tokio::process::Command::new(program);
         command
-            .env(
-                "CNI_COMMAND",
-                match self.command {
-                    Command::Add => "ADD",
-                    Command::Del => "DEL",
-                },
-            )
+            .env("CNI_COMMAND", operation)
             .env("CNI_CONTAINERID", container)
             .env("CNI_NETNS", self.netns.unwrap_or(Path::new("")))
             .env("CNI_IFNAME", self.interface)
@@ -78,6 +76,7 @@ impl PluginRun<'_> {
         if output.status.success() {
             return Ok(response);
         }
+        // A plugin reports its error in the key `msg`. Without that, the last line of its log is used.
         let cause =
             response.as_ref().and_then(|response| response["msg"].as_str()).filter(|text| !text.is_empty());
         let log = String::from_utf8_lossy(&output.stderr);
@@ -86,7 +85,13 @@ impl PluginRun<'_> {
     }
 }
 
-/// Returns the first IPv4 address that a plugin's result assigns to the container, if there is one.
+/// Returns the first IPv4 address that a plugin's result assigns to the container, if there is one. In the
+/// result, `interface` is an index into `interfaces`:
+///
+/// ```text
+/// {"interfaces": [{"name": "eth1", "sandbox": "/run/netns/a"}],
+///  "ips": [{"interface": 0, "address": "10.0.0.5/24"}]}
+/// ```
 pub(super) fn find_container_address(result: &Value) -> Option<Ipv4Addr> {
     // Plugins also list interfaces of the node. Only interfaces inside the container have a `sandbox`. An
     // address without an interface belongs to the container.

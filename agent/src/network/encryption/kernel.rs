@@ -1,6 +1,11 @@
-//! Configures the kernel's WireGuard through netlink, and rotates this node's key. The device holds the
-//! current private key and keeps working while no agent runs. The next key is stored in a file until it comes
-//! into use.
+//! Configures the kernel's WireGuard through netlink, and rotates this node's key.
+//!
+//! The device holds only the *current* private key, and keeps working while no agent runs. So that other
+//! nodes accept a new key at once, they learn it in advance: whenever a key comes into use, the *next* key is
+//! generated, stored in a file, and reported to the controllers. The age of that file is therefore also the
+//! time for which the current key has been in use.
+//!
+//! To the kernel, each public key is a peer of its own, so another node usually is two peers (`peers.rs`).
 
 use std::fs;
 use std::io;
@@ -25,7 +30,7 @@ use super::peers::{Change, KernelPeer, KernelPeers, list_changes};
 use crate::network::NetworkError;
 use crate::network::wireguard::{Key, Keys, Peer, WIREGUARD_DEVICE, WIREGUARD_PORT};
 
-/// File with the next key. The modification time of the file determines the age of the key.
+/// File with the next private key.
 const NEXT_KEY_FILE: &str = "next";
 /// Maximum number of peers in one message. A message can contain 64 KiB of peers.
 const PEERS_PER_MESSAGE: usize = 200;
@@ -45,6 +50,20 @@ struct DeviceState {
     peers: KernelPeers,
 }
 
+/// This node's public keys after the peers were set.
+pub(super) struct AppliedKeys {
+    pub(super) keys: Keys,
+    /// Key that has just been replaced, if there was a rotation.
+    pub(super) previous_key: Option<Key>,
+}
+
+/// The next key, as it is stored in its file.
+struct NextKey {
+    secret: StaticSecret,
+    /// Time since the file was written.
+    age: Duration,
+}
+
 impl<'a> KernelDevice<'a> {
     /// Opens a connection to the kernel for the network namespace that the calling thread is in. `directory`
     /// holds the next key.
@@ -56,11 +75,7 @@ impl<'a> KernelDevice<'a> {
     }
 
     /// Sets the device's peers, and replaces this node's key after its `lifetime`. Without a lifetime, an
-    /// existing key is kept. Returns this node's keys, and the previous key if it was replaced.
-    ///
-    /// The device has only one key. So that other nodes accept a new key at once, they learn it in advance:
-    /// when a key comes into use, the next one is generated and reported. The age of the next key is
-    /// therefore also the time for which the current key has been in use.
+    /// existing key is kept.
     ///
     /// # Errors
     /// If the kernel refuses an operation, or the directory cannot be written.
@@ -68,64 +83,92 @@ impl<'a> KernelDevice<'a> {
         &mut self,
         peers: &[Peer],
         lifetime: Option<Duration>,
-    ) -> Result<(Keys, Option<Key>), NetworkError> {
-        let DeviceState { key: previous_key, port, peers: current } = self.read_device().await?;
-        if previous_key.is_some() && port != WIREGUARD_PORT {
-            tracing::warn!(port, "another program has changed the port of {WIREGUARD_DEVICE}: repairing it");
+    ) -> Result<AppliedKeys, NetworkError> {
+        let device = self.read_device().await?;
+        // A device without a key is new, and gets its port together with its first key.
+        if device.key.is_some() && device.port != WIREGUARD_PORT {
+            tracing::warn!(
+                port = device.port,
+                "another program has changed the port of {WIREGUARD_DEVICE}: repairing it"
+            );
             let name = WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned());
             self.update_device(vec![name, WireguardAttribute::ListenPort(WIREGUARD_PORT)]).await?;
         }
-        let next = self.read_next_key(previous_key).map_err(failed)?;
-        let is_due = |age: Duration| lifetime.is_some_and(|lifetime| age >= lifetime);
-        let (key, next) = match (previous_key, next) {
-            (Some(key), Some((next, age))) if !is_due(age) => (key, next),
-            // An earlier agent ended after it had replaced the key, and before it generated the next one.
-            (Some(key), None) => (key, self.create_next_key().map_err(failed)?),
-            // The current key is too old, or the device is new and has no key. Other nodes may know a stored
-            // next key already, so it is preferred to a new one.
-            (_, next) => {
-                let secret = next.map_or_else(generate_secret, |(next, _)| Ok(next)).map_err(failed)?;
-                self.replace_key(&secret, &current).await?;
-                (derive_public_key(&secret), self.create_next_key().map_err(failed)?)
-            }
-        };
-        let changes = list_changes(peers, &current);
+
+        let keys = self.rotate_key_if_due(&device, lifetime).await?;
+
+        let changes = list_changes(peers, &device.peers);
         for chunk in changes.chunks(PEERS_PER_MESSAGE) {
             self.update_peers(chunk.iter().map(build_peer_message).collect()).await?;
         }
         let handshake_keys: Vec<Key> = changes.iter().filter_map(find_handshake_key).collect();
         self.initiate_handshakes(&handshake_keys).await?;
-        Ok((
-            Keys { key, next: Some(derive_public_key(&next)) },
-            previous_key.filter(|previous| *previous != key),
-        ))
+
+        let previous_key = device.key.filter(|old_key| *old_key != keys.key);
+        Ok(AppliedKeys { keys, previous_key })
     }
 
-    /// Replaces the device's key. From then on, the kernel uses existing sessions only to receive, and
-    /// packets to other nodes wait for a new handshake. So this function initiates the handshakes at once.
-    /// They also show the other nodes which key is in use. If the device has no session, no traffic waits,
-    /// and the first packet to a node initiates the handshake.
-    async fn replace_key(
+    /// Ensures that the device has a current key and that a next key is stored, and returns both public keys.
+    /// The device gets a new key if it has none, or if its key has reached the `lifetime`.
+    async fn rotate_key_if_due(
         &mut self,
-        secret: &StaticSecret,
-        current: &KernelPeers,
-    ) -> Result<(), NetworkError> {
+        device: &DeviceState,
+        lifetime: Option<Duration>,
+    ) -> Result<Keys, NetworkError> {
+        let stored = self.read_next_key(device.key).map_err(failed)?;
+        if let Some(key) = device.key {
+            let Some(next) = &stored else {
+                // An earlier agent ended after it had replaced the key, and before it generated the next one.
+                return self.pair_with_new_next_key(key);
+            };
+            let is_due = lifetime.is_some_and(|lifetime| next.age >= lifetime);
+            if !is_due {
+                return Ok(Keys { key, next: Some(derive_public_key(&next.secret)) });
+            }
+        }
+        // Other nodes may already know the stored next key, so it is preferred to a newly generated one.
+        let secret = match stored {
+            Some(next) => next.secret,
+            None => generate_secret().map_err(failed)?,
+        };
+        self.replace_key(&secret, &device.peers).await?;
+        self.pair_with_new_next_key(derive_public_key(&secret))
+    }
+
+    /// Generates and stores a next key, and returns its public key together with the current `key`.
+    fn pair_with_new_next_key(&self, key: Key) -> Result<Keys, NetworkError> {
+        let next_secret = self.create_next_key().map_err(failed)?;
+        Ok(Keys { key, next: Some(derive_public_key(&next_secret)) })
+    }
+
+    /// Replaces the device's key, and initiates handshakes with its `peers` at once.
+    ///
+    /// After the change, the kernel uses existing sessions only to receive, so packets to other nodes wait
+    /// for a new handshake. The handshakes also show the other nodes which key is in use.
+    async fn replace_key(&mut self, secret: &StaticSecret, peers: &KernelPeers) -> Result<(), NetworkError> {
         self.update_device(vec![
             WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned()),
             WireguardAttribute::PrivateKey(secret.to_bytes()),
             WireguardAttribute::ListenPort(WIREGUARD_PORT),
         ])
         .await?;
-        let has_session = |peer: &KernelPeer| peer.last_handshake.is_some();
-        // `current` also contains the next keys of other nodes. A node may have started to use its next key
+        // Without any session, no traffic waits, and the first packet to a node initiates the handshake.
+        if peers.values().all(|peer| peer.last_handshake.is_none()) {
+            return Ok(());
+        }
+        // `peers` also contains the next keys of other nodes. A node may have started to use its next key
         // just now, so handshakes are initiated with both of its keys.
-        let keys =
-            if current.values().any(has_session) { current.keys().copied().collect() } else { Vec::new() };
+        let keys: Vec<Key> = peers.keys().copied().collect();
         self.initiate_handshakes(&keys).await
     }
 
-    /// Initiates handshakes with these keys. The kernel does that when a persistent keepalive is set, so this
-    /// function sets one and removes it again. The next check restores the keepalives of nodes beyond NAT.
+    /// Initiates handshakes with these keys. Netlink has no command for that, but the kernel initiates one
+    /// when a persistent keepalive is set. So this function sets a keepalive of 1 s, and removes it again (0
+    /// s).
+    ///
+    /// That also removes the keepalives that nodes behind NAT need. The next call of `set_peers` restores
+    /// them, because `list_changes` finds them missing. `Router::reconcile_encryption` causes such calls
+    /// periodically.
     async fn initiate_handshakes(&mut self, keys: &[Key]) -> Result<(), NetworkError> {
         for seconds in [1, 0] {
             for chunk in keys.chunks(PEERS_PER_MESSAGE) {
@@ -157,22 +200,23 @@ impl<'a> KernelDevice<'a> {
         let message = WireguardMessage { cmd: WireguardCmd::GetDevice, attributes };
         let mut key = None;
         let mut port = 0;
-        let mut found = KernelPeers::new();
+        let mut all_peers = KernelPeers::new();
         for attribute in self.send(message, NLM_F_REQUEST | NLM_F_DUMP).await? {
             match attribute {
                 WireguardAttribute::PublicKey(public) => key = Some(Key(public)),
                 WireguardAttribute::ListenPort(number) => port = number,
                 WireguardAttribute::Peers(peers) => {
-                    for (key, peer) in peers.into_iter().filter_map(read_peer) {
-                        // A peer that doesn't fit into one message continues in the next one.
+                    for (peer_key, peer) in peers.into_iter().filter_map(read_peer) {
+                        // A peer that doesn't fit into one message continues in the next one, with further
+                        // addresses.
                         let addresses = peer.addresses.clone();
-                        found.entry(key).or_insert(peer).addresses.extend(addresses);
+                        all_peers.entry(peer_key).or_insert(peer).addresses.extend(addresses);
                     }
                 }
                 _ => {}
             }
         }
-        Ok(DeviceState { key, port, peers: found })
+        Ok(DeviceState { key, port, peers: all_peers })
     }
 
     /// Sends a message to the kernel, and returns the attributes of all responses.
@@ -195,16 +239,16 @@ impl<'a> KernelDevice<'a> {
         Ok(attributes)
     }
 
-    /// Reads the next key and its age. Returns `None` if the file is missing or damaged, or if the key in it
+    /// Reads the next key. Returns `None` if the file is missing or damaged, or if it still has the key that
     /// is already `in_use`.
-    fn read_next_key(&self, in_use: Option<Key>) -> io::Result<Option<(StaticSecret, Duration)>> {
+    fn read_next_key(&self, in_use: Option<Key>) -> io::Result<Option<NextKey>> {
         let file = self.directory.join(NEXT_KEY_FILE);
         let Some(bytes) = if_exists(fs::read(&file))? else { return Ok(None) };
         let secret = <[u8; 32]>::try_from(bytes).ok().map(StaticSecret::from);
         let secret = secret.filter(|secret| Some(derive_public_key(secret)) != in_use);
         // If the clock was set back, the key counts as new.
         let age = fs::metadata(&file)?.modified()?.elapsed().unwrap_or_default();
-        Ok(secret.map(|secret| (secret, age)))
+        Ok(secret.map(|secret| NextKey { secret, age }))
     }
 
     fn create_next_key(&self) -> io::Result<StaticSecret> {
@@ -274,6 +318,7 @@ fn read_peer(peer: WireguardPeer) -> Option<(Key, KernelPeer)> {
             WireguardPeerAttribute::LastHandshake(time) => {
                 let seconds = u64::try_from(time.seconds).unwrap_or_default();
                 let time = Duration::new(seconds, u32::try_from(time.nano_seconds).unwrap_or_default());
+                // The kernel reports the time 0 if there was no handshake.
                 state.last_handshake = Some(time).filter(|time| !time.is_zero());
             }
             WireguardPeerAttribute::AllowedIps(allowed) => {

@@ -1,10 +1,13 @@
 //! Decides on changes of the peers of the kernel's WireGuard device. The functions are pure.
 //!
-//! The kernel treats each key as a separate peer, and assigns each address to only one peer. So each key of a
-//! node is assigned the source address that the node uses with this key. The current key is also assigned the
-//! address to which other nodes send packets. Other nodes know a node's next key before it is in use. A
-//! handshake with the next key shows that it has become the current one, even if the controllers haven't
-//! reported that yet.
+//! Each node has a current key and a next key, which other nodes know before it is in use. The kernel treats
+//! each key as a separate peer, and assigns each address (an "allowed IP") to only one peer. So:
+//!
+//! * Each key is assigned the source address that its node uses with this key (`derive_key_address`).
+//! * The key in use is also assigned the node's *tunnel address*, to which other nodes send their packets.
+//!
+//! A handshake with the next key shows that it has come into use, even if the controllers haven't reported
+//! that yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddrV4};
@@ -38,15 +41,12 @@ pub(super) enum Change {
     Remove(Key),
 }
 
-/// Returns the changes after which exactly these nodes are peers.
+/// Returns the changes after which exactly these nodes are peers. `current` is what the kernel has now.
 pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change> {
-    let last_handshake = |key: Key| current.get(&key).and_then(|peer| peer.last_handshake);
     let mut wanted_keys = BTreeSet::new();
     let mut changes = Vec::new();
     for peer in peers {
-        let key = peer.keys.key;
-        let key_in_use =
-            peer.keys.next.filter(|next| last_handshake(*next) > last_handshake(key)).unwrap_or(key);
+        let key_in_use = find_key_in_use(peer, current);
         for key in peer.keys.all() {
             wanted_keys.insert(key);
             let mut addresses = BTreeSet::from([derive_key_address(key)]);
@@ -55,6 +55,7 @@ pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change>
             }
             let existing = current.get(&key);
             let endpoint = choose_endpoint(peer, key, current);
+            // Keepalives keep the mapping of a NAT gateway open.
             let keepalive = if key == key_in_use && peer.way.passes_nat() { KEEPALIVE_SECONDS } else { 0 };
             let is_unchanged = existing.is_some_and(|existing| {
                 existing.endpoint == Some(endpoint)
@@ -64,9 +65,10 @@ pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change>
             if is_unchanged {
                 continue;
             }
-            let has_other_key =
-                || current.values().any(|other| other.addresses.contains(&peer.tunnel_address));
-            let handshake = existing.is_none() && key == key_in_use && has_other_key();
+            // A new key takes the tunnel address over from another key of the node, so traffic may be in
+            // progress.
+            let handshake =
+                existing.is_none() && key == key_in_use && find_tunnel_address_owner(peer, current).is_some();
             changes.push(Change::Set { key, endpoint, addresses, keepalive, handshake });
         }
     }
@@ -75,16 +77,40 @@ pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change>
     changes
 }
 
-/// Returns the UDP address for a key of a node. The kernel learns the address of a node behind NAT from its
-/// packets, and this address must not be overwritten.
+/// Returns the key that a node uses now: its next key if that has had the later handshake, or else its
+/// current key.
+fn find_key_in_use(peer: &Peer, current: &KernelPeers) -> Key {
+    // A key without a handshake has `None`, which is less than every time.
+    let last_handshake = |key: Key| current.get(&key).and_then(|known| known.last_handshake);
+    match peer.keys.next {
+        Some(next) if last_handshake(next) > last_handshake(peer.keys.key) => next,
+        _ => peer.keys.key,
+    }
+}
+
+/// Returns the kernel's state of the key to which a node's tunnel address is assigned now.
+fn find_tunnel_address_owner<'a>(peer: &Peer, current: &'a KernelPeers) -> Option<&'a KernelPeer> {
+    current.values().find(|known| known.addresses.contains(&peer.tunnel_address))
+}
+
+/// Returns the UDP address for a key of a node. If the node is known to receive packets at its own address,
+/// that is used. Otherwise, the node may be behind NAT, and the first of these that exists is used:
+///
+/// 1. the address that the kernel has learned from the node's packets, with this key or else with the key
+///    that has the tunnel address. It must not be overwritten;
+/// 2. the address of the node's NAT gateway;
+/// 3. the node's own address.
 fn choose_endpoint(peer: &Peer, key: Key, current: &KernelPeers) -> SocketAddrV4 {
     if peer.way.has_fixed_endpoint() {
         return peer.endpoint;
     }
     let has_session = |known: &&KernelPeer| known.last_handshake.is_some();
-    let find_other_key = || current.values().find(|other| other.addresses.contains(&peer.tunnel_address));
-    let learned = current.get(&key).filter(has_session).or_else(|| find_other_key().filter(has_session));
-    learned.and_then(|known| known.endpoint).or(peer.router_endpoint).unwrap_or(peer.endpoint)
+    let with_session = current
+        .get(&key)
+        .filter(has_session)
+        .or_else(|| find_tunnel_address_owner(peer, current).filter(has_session));
+    let learned = with_session.and_then(|known| known.endpoint);
+    learned.or(peer.router_endpoint).unwrap_or(peer.endpoint)
 }
 
 #[cfg(test)]

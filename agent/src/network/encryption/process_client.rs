@@ -1,4 +1,5 @@
-//! Starts the encryption process (`wireguard/process.rs`) and sends requests to it.
+//! Starts the encryption process (`wireguard/process.rs`), a WireGuard in user space, and sends requests to
+//! it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,7 +16,7 @@ use crate::host::subprocess::{send_request, start};
 use crate::network::NetworkError;
 use crate::network::wireguard::{Key, Request, SOCKET};
 
-/// Client for the encryption process, which is used if the kernel has no WireGuard.
+/// Client for the encryption process, which is used if the kernel has no WireGuard or if relays are involved.
 #[derive(Debug)]
 pub(super) struct ProcessClient<'a>(pub(super) &'a EncryptionOptions);
 
@@ -51,7 +52,7 @@ impl ProcessClient<'_> {
         let tunnel_address = tunnel_address.to_string();
         let args =
             [OsStr::new("encrypt"), directory.as_os_str(), node_address.as_ref(), tunnel_address.as_ref()];
-        // The process also runs without its handle, which is dropped.
+        // Dropping the handle does not end the process, which has to outlive the agent.
         start(program.as_deref(), args).await.map(drop)
     }
 }

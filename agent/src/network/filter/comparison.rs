@@ -33,8 +33,15 @@ pub(super) async fn list_differences(
 }
 
 /// Splits a listing of `nft` into entries that can be compared as a set: each rule or set element, prefixed
-/// with its chain or set. Rules also include their position, because their order matters. The set of reached
-/// tasks is skipped, because packets fill it.
+/// with its chain or set. Rules also include their position, because their order matters. For example:
+///
+/// ```text
+/// chain input {                        the table: chain input
+///     ct state invalid drop      =>    chain input, line 1: ct state invalid drop
+/// set ports {                          the table: set ports
+///     elements = { 80, 443 }           set ports: 80
+///                                      set ports: 443
+/// ```
 fn list_entries(listing: &str) -> BTreeSet<String> {
     let mut entries = BTreeSet::new();
     let mut owner = "";
@@ -47,11 +54,17 @@ fn list_entries(listing: &str) -> BTreeSet<String> {
         } else if owner.starts_with("chain ") {
             position += 1;
             entries.insert(format!("{owner}, line {position}: {line}"));
-        } else if owner.trim_end_matches('6').strip_prefix("set ") != Some(REACHED_SET) {
+        } else if !is_filled_by_packets(owner) {
             let elements =
                 line.trim_start_matches("elements = {").trim_end_matches('}').split(',').map(str::trim);
             entries.extend(elements.filter(|text| !text.is_empty()).map(|text| format!("{owner}: {text}")));
         }
     }
     entries
+}
+
+/// Returns whether a header, such as `set reached`, is that of the set in which the kernel records the tasks
+/// that packets have reached. Its content is not compared. The name of its IPv6 variant ends with `6`.
+fn is_filled_by_packets(header: &str) -> bool {
+    header.trim_end_matches('6').strip_prefix("set ") == Some(REACHED_SET)
 }

@@ -22,7 +22,8 @@ impl Listing {
         Listing { command, nftables, last: Mutex::default() }
     }
 
-    /// Returns the current output.
+    /// Returns the current output. It is cached while the number of other programs' transactions stays the
+    /// same. If the kernel does not report that number, nothing is cached.
     pub(in crate::network) async fn read(&self) -> Result<String, NetworkError> {
         let count = self.nftables.count_foreign_transactions();
         if let Some((_, output)) = self.last.lock().as_ref().filter(|(last, _)| Some(*last) == count) {

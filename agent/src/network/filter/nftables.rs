@@ -21,6 +21,7 @@ use crate::network::rules::{Chain, Change, Entrance, Field, Key, Selection, Valu
 
 /// Attribute with the name of the table, in all messages.
 const TABLE: u16 = 1;
+/// Attributes of the messages for chains, rules and set elements.
 const CHAIN_NAME: u16 = 3;
 const RULE_CHAIN: u16 = 2;
 const RULE_EXPRESSIONS: u16 = 4;
@@ -28,6 +29,7 @@ const ELEMENTS_SET: u16 = 2;
 const ELEMENTS_LIST: u16 = 3;
 /// Entry of any list.
 const LIST_ENTRY: u16 = 1;
+/// Nested attributes. The first word of each name is the attribute that contains it.
 const ELEMENT_KEY: u16 = 1;
 const ELEMENT_DATA: u16 = 2;
 const ELEMENT_FLAGS: u16 = 3;
@@ -38,6 +40,7 @@ const VERDICT_CODE: u16 = 1;
 const VERDICT_CHAIN: u16 = 2;
 const EXPRESSION_NAME: u16 = 1;
 const EXPRESSION_DATA: u16 = 2;
+/// Attribute with the kernel's counter of transactions.
 const GENERATION_ID: u16 = 1;
 /// Registers in which expressions pass values on.
 const VERDICT_REGISTER: u32 = 0;
@@ -68,6 +71,7 @@ impl Nftables {
         // One acknowledgement is enough, because the kernel reports errors also for messages without this
         // flag.
         last.flags |= NLM_F_ACK;
+        // The messages between `BATCH_BEGIN` and `BATCH_END` form one transaction.
         let resource = libc::NFNL_SUBSYS_NFTABLES as u16;
         messages.insert(0, Message { resource, ..Message::new(0, libc::NFNL_MSG_BATCH_BEGIN, 0, &[]) });
         messages.push(Message { resource, ..Message::new(0, libc::NFNL_MSG_BATCH_END, 0, &[]) });
@@ -105,12 +109,14 @@ impl Nftables {
     }
 
     fn encode_change(&self, change: &Change) -> Vec<Message> {
-        // With `EXCL`, the kernel refuses what exists already. The table is then not as the agent believes.
+        // With `EXCL`, the kernel refuses to create what already exists. So the commit fails if the table
+        // differs from what the agent believes.
         let create = NLM_F_CREATE | NLM_F_EXCL;
-        let name_chain = |command, attribute, chain: &Chain| {
+        let chain_message = |command, attribute, chain: &Chain| {
             self.create_message(command, &[encode_text(attribute, &chain.to_string())])
         };
-        let flush = |chain: &Chain| name_chain(libc::NFT_MSG_DELRULE, RULE_CHAIN, chain);
+        // `DELRULE` without the handle of a rule deletes all rules of the chain.
+        let flush = |chain: &Chain| chain_message(libc::NFT_MSG_DELRULE, RULE_CHAIN, chain);
         match change {
             Change::DeleteElement(key) => {
                 vec![self.encode_element(libc::NFT_MSG_DELSETELEM, key, &Value::Member)]
@@ -119,15 +125,17 @@ impl Nftables {
                 vec![self.encode_element(libc::NFT_MSG_NEWSETELEM, key, value).with_flags(create)]
             }
             Change::AddChain(chain) => {
-                vec![name_chain(libc::NFT_MSG_NEWCHAIN, CHAIN_NAME, chain).with_flags(create)]
+                vec![chain_message(libc::NFT_MSG_NEWCHAIN, CHAIN_NAME, chain).with_flags(create)]
             }
             Change::DeleteChain(chain) => {
-                vec![flush(chain), name_chain(libc::NFT_MSG_DELCHAIN, CHAIN_NAME, chain)]
+                vec![flush(chain), chain_message(libc::NFT_MSG_DELCHAIN, CHAIN_NAME, chain)]
             }
             Change::SetRules(chain, selections) => {
-                let drop = vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, None))];
+                // The chain's rules are replaced by one load-balancing rule for each selection, and a final
+                // rule that drops the packets that none of them has taken.
+                let drop_rule = vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, None))];
                 let rules =
-                    selections.iter().map(|selection| encode_selection(chain, *selection)).chain([drop]);
+                    selections.iter().map(|selection| encode_selection(chain, *selection)).chain([drop_rule]);
                 let rules = rules.map(|rule| {
                     let attributes =
                         [encode_text(RULE_CHAIN, &chain.to_string()), encode_nested(RULE_EXPRESSIONS, &rule)];
@@ -144,6 +152,7 @@ impl Nftables {
         Message::new(libc::NFNL_SUBSYS_NFTABLES, command, libc::NFPROTO_INET as u8, &attributes)
     }
 
+    /// Returns a message about the element `key` of a set or map. `value` is what a map stores for it.
     fn encode_element(&self, command: i32, key: &Key, value: &Value) -> Message {
         let encode_value =
             |attribute, bytes: &[u8]| encode_nested(attribute, &[encode_bytes(DATA_VALUE, bytes)]);
@@ -161,15 +170,20 @@ impl Nftables {
         }
         // The kernel has two encodings of an interval. With one field, it is two elements: the first value,
         // and the first value after the interval. With several fields, it is one element with a second key.
-        let mut end = None;
+        let mut end_element = None;
         if let [Field::Range(_)] = key.fields[..] {
-            let flags = encode_number(ELEMENT_FLAGS, libc::NFT_SET_ELEM_INTERVAL_END as u32);
-            end = increment(last).map(|after| vec![flags, encode_value(ELEMENT_KEY, &after)]);
+            // An interval that reaches the highest address has no end element.
+            if let Some(after_last) = increment(last) {
+                let flags = encode_number(ELEMENT_FLAGS, libc::NFT_SET_ELEM_INTERVAL_END as u32);
+                end_element = Some(vec![flags, encode_value(ELEMENT_KEY, &after_last)]);
+            }
         } else if key.fields.iter().any(|field| matches!(field, Field::Range(_))) {
             element.push(encode_value(ELEMENT_KEY_END, &last));
         }
-        let list: Vec<_> =
-            [element].into_iter().chain(end).map(|entry| encode_nested(LIST_ENTRY, &entry)).collect();
+        let mut list = vec![encode_nested(LIST_ENTRY, &element)];
+        if let Some(end_element) = end_element {
+            list.push(encode_nested(LIST_ENTRY, &end_element));
+        }
         let set = encode_text(ELEMENTS_SET, &key.format_set_name());
         self.create_message(command, &[set, encode_nested(ELEMENTS_LIST, &list)])
     }
@@ -190,8 +204,8 @@ enum RangeEnd {
     Last,
 }
 
-/// Returns a key or a value as the kernel stores it. If there are several fields, each fills whole registers
-/// of four bytes.
+/// Returns a key or a value as the kernel stores it. For a field that is a range, `end` selects its first or
+/// its last value. If there are several fields, each is padded to whole registers of four bytes.
 fn encode_fields(fields: &[Field], end: RangeEnd) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
@@ -201,6 +215,7 @@ fn encode_fields(fields: &[Field], end: RangeEnd) -> Vec<u8> {
             }
             (Field::Range(range), RangeEnd::Last) => {
                 let host_bits = Cidr::host(range.address).prefix_length - range.prefix_length;
+                // The lowest `host_bits` bits are set: 0xff for a /24 in IPv4, and 0 for a single address.
                 let host_mask = u128::MAX.checked_shr(128 - u32::from(host_bits)).unwrap_or(0);
                 bytes.extend(encode_address(range.address, host_mask));
             }
@@ -268,9 +283,9 @@ fn encode_immediate(register: u32, data: Vec<u8>) -> Vec<u8> {
     encode_expression("immediate", &[encode_numbers(&[register]), encode_nested(DATA, &[data])])
 }
 
-/// Returns the expressions of a load-balancing rule. `numgen` counts through the numbers from `first`,
-/// `lookup` maps the number to a task's address, and `nat` makes that address the destination. The rule for a
-/// published port also matches the protocol and sets the port.
+/// Returns the expressions of a load-balancing rule. `numgen` counts round-robin through `count` numbers from
+/// `first`, `lookup` maps the number to a task's address, and `nat` makes that address the destination. The
+/// rule for a published port also matches the protocol (`meta` and `cmp`) and sets the port.
 fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec<Vec<u8>> {
     const COMPARED_DATA: u16 = 3;
     const LOOKUP_MAP: u16 = 1;
@@ -278,6 +293,7 @@ fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec
     const LOOKUP_VALUE_REGISTER: u16 = 3;
     const NAT_PORT_REGISTER: u16 = 5;
     const NAT_FLAGS: u16 = 7;
+    // Destination register, modulus, kind of generator, offset.
     let counter = encode_numbers(&[MAIN_REGISTER, count, libc::NFT_NG_INCREMENTAL as u32, first]);
     let lookup = [
         encode_text(LOOKUP_MAP, &chain.format_map_name()),
@@ -287,6 +303,7 @@ fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec
     let counter = encode_expression("numgen", &[counter]);
     let lookup = encode_expression("lookup", &lookup);
     let family = if chain.ipv6 { libc::NFPROTO_IPV6 } else { libc::NFPROTO_IPV4 };
+    // Kind of NAT, address family, register with the address.
     let translation = encode_numbers(&[libc::NFT_NAT_DNAT as u32, family as u32, MAIN_REGISTER]);
     let Entrance::Port(protocol, port) = chain.entrance else {
         return vec![counter, lookup, encode_expression("nat", &[translation])];

@@ -15,6 +15,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddrV4;
+use std::ops::RangeInclusive;
 
 use crate::network::rules::VXLAN_PORT;
 use crate::network::wireguard::WIREGUARD_DEVICE;
@@ -118,6 +119,42 @@ enum Scope {
     Particular,
 }
 
+/// Positions for the agent's jump in a built-in chain. A position is the number of other rules before the
+/// jump.
+#[derive(Debug)]
+struct JumpPositions {
+    /// Positions at which an existing jump is left alone. There are several, so that two agents on one
+    /// machine do not compete for the same position.
+    acceptable: RangeInclusive<usize>,
+    /// Position at which a new jump is inserted.
+    preferred: usize,
+}
+
+impl JumpPositions {
+    /// Computes the positions from the `effects` of the rules that come before the first rule that rejects
+    /// all packets. `rejects` is set if there is such a rule, or if the chain's policy is `DROP`.
+    fn find(hook: Hook, effects: &[Effect], rejects: bool) -> Self {
+        // Decisions about particular packets must stay in force, so the jump comes after the last of them.
+        let after_decisions =
+            effects.iter().rposition(|effect| *effect == Effect::Decides).map_or(0, |at| at + 1);
+        // The jump comes before the rules that prepare a final rejection, or accepted packets would be logged
+        // or rejected by them.
+        let mut latest = effects.len();
+        if rejects
+            && let Some(offset) =
+                effects[after_decisions..].iter().position(|effect| *effect != Effect::Nothing)
+        {
+            latest = after_decisions + offset;
+        }
+        match hook {
+            // The chain for `INPUT` accepts so little that it goes first, even before rules such as "deny
+            // from 10.0.0.0/8".
+            Hook::Input => JumpPositions { acceptable: 0..=latest, preferred: 0 },
+            Hook::Forward => JumpPositions { acceptable: after_decisions..=latest, preferred: latest },
+        }
+    }
+}
+
 /// Output of `iptables -S`.
 #[derive(Debug)]
 pub(super) struct Listing<'a> {
@@ -128,6 +165,7 @@ pub(super) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
+    /// Parses lines such as `-P INPUT DROP` (a policy), `-N NAME` (a chain) and `-A NAME RULE` (a rule).
     pub(super) fn parse(listed: &'a str) -> Self {
         let mut listing = Listing { chains: HashMap::new(), dropping: Vec::new() };
         for line in listed.lines() {
@@ -142,58 +180,57 @@ impl<'a> Listing<'a> {
         listing
     }
 
-    /// Returns the change that a chain of the agent needs; `None` if it is right, or if nothing drops its
-    /// packets.
+    /// Returns the change that a chain of the agent needs. Returns `None` if the chain and its jump are
+    /// correct, or if the chain does not exist and nothing drops its packets.
     pub(super) fn plan_repair(&self, own: &OwnChain) -> Option<Repair> {
         let name = own.name.as_str();
         let hook = own.hook.to_string();
         let jump = own.format_jump();
         let rules = self.list_rules(&hook);
-        let others = rules.iter().filter(|rule| **rule != jump);
-        let effects: Vec<Effect> = others.map(|rule| self.find_effect(rule, 0)).collect();
-        let rejection = effects.iter().position(|effect| *effect == Effect::RejectsAll);
-        let rejects = rejection.is_some() || self.dropping.contains(&hook.as_str());
-        let may_reject_later = own.hook == Hook::Forward && self.chains.contains_key(DOCKER_CHAIN);
-        if !rejects && !may_reject_later && !self.chains.contains_key(name) {
+
+        // Classify the other rules of the built-in chain, and decide whether the agent's chain is needed.
+        let other_rules = rules.iter().filter(|rule| **rule != jump);
+        let effects: Vec<Effect> = other_rules.map(|rule| self.find_effect(rule, 0)).collect();
+        let final_rejection = effects.iter().position(|effect| *effect == Effect::RejectsAll);
+        let rejects = final_rejection.is_some() || self.dropping.contains(&hook.as_str());
+        let docker_may_reject_later = own.hook == Hook::Forward && self.chains.contains_key(DOCKER_CHAIN);
+        let chain_exists = self.chains.contains_key(name);
+        if !(rejects || docker_may_reject_later || chain_exists) {
             return None;
         }
 
-        // Any position from `first` to `last` is accepted, so that two agents on one machine do not compete
-        // for the same position.
-        let end = rejection.unwrap_or(effects.len());
-        let after_decisions =
-            effects[..end].iter().rposition(|effect| *effect == Effect::Decides).map_or(0, |at| at + 1);
-        let last =
-            (after_decisions..end).find(|at| rejects && effects[*at] != Effect::Nothing).unwrap_or(end);
-        // The chain for `INPUT` accepts so little that it goes first, before rules such as "deny from
-        // 10.0.0.0/8".
-        let (first, place) = if own.hook == Hook::Input { (0, 0) } else { (after_decisions, last) };
+        // Check that there is exactly one jump, at an acceptable position, and that the chain has the right
+        // rules.
+        let reachable_rules = final_rejection.unwrap_or(effects.len());
+        let positions = JumpPositions::find(own.hook, &effects[..reachable_rules], rejects);
         let jumps: Vec<usize> = (0..rules.len()).filter(|at| rules[*at] == jump).collect();
-        let is_placed = matches!(jumps[..], [at] if (first..=last).contains(&at));
-        let is_complete = self.list_rules(name) == own.rules;
+        let is_jump_correct = matches!(jumps[..], [at] if positions.acceptable.contains(&at));
+        let is_chain_correct = self.list_rules(name) == own.rules;
         let found = if jumps.is_empty() {
             "the jump to the chain was missing"
-        } else if !is_placed {
+        } else if !is_jump_correct {
             "the jump to the chain was in the wrong place"
-        } else if !is_complete {
+        } else if !is_chain_correct {
             "the chain had other rules"
         } else {
             return None;
         };
 
-        // The first line creates the chain, or empties it.
+        // The chain is always rewritten. The first line creates it, or empties it.
         let mut commands = format!(":{name} - [0:0]\n");
         commands.extend(own.rules.iter().map(|rule| format!("-A {name} {rule}\n")));
-        if !is_placed {
+        if !is_jump_correct {
+            // Delete all existing jumps, and add one. iptables numbers rules from 1.
             commands += &format!("-D {hook} {jump}\n").repeat(jumps.len());
-            commands += &if place == effects.len() {
+            commands += &if positions.preferred == effects.len() {
                 format!("-A {hook} {jump}\n")
             } else {
-                format!("-I {hook} {} {jump}\n", place + 1)
+                format!("-I {hook} {} {jump}\n", positions.preferred + 1)
             };
         }
-        let is_reached = is_complete && jumps.first().is_some_and(|at| *at <= end);
-        Some(Repair { found, commands, is_blocked: rejects && !is_reached })
+        // A misplaced jump still lets the packets pass, as long as it comes before the final rejection.
+        let is_accepting = is_chain_correct && jumps.first().is_some_and(|at| *at <= reachable_rules);
+        Some(Repair { found, commands, is_blocked: rejects && !is_accepting })
     }
 
     /// Returns the commands that remove a chain of the agent and the jumps to it, if they exist.
@@ -219,12 +256,15 @@ impl<'a> Listing<'a> {
             "" | "RETURN" => Effect::Nothing,
             "LOG" | "NFLOG" => Effect::PreparesRejection,
             "DROP" | "REJECT" => Effect::RejectsAll,
+            // The jumps of other agents on this machine do not constrain the position of this agent's jump.
             _ if target.starts_with(CHAIN_PREFIX) => Effect::Nothing,
             _ if depth < MAX_DEPTH && self.chains.contains_key(target) => {
                 self.find_chain_effect(target, depth + 1)
             }
+            // `ACCEPT`, and every target that is unknown or nested too deeply.
             _ => Effect::Decides,
         };
+        // A rejection is final only if the rule applies to all new connections.
         match (effect, scope) {
             (Effect::RejectsAll, Scope::Protocol) => Effect::PreparesRejection,
             (Effect::RejectsAll, Scope::Particular) => Effect::Decides,
@@ -250,15 +290,23 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Returns the scope of a rule, and its target, which is empty if the rule only counts.
+/// Returns the scope of a rule, and its target, which is empty if the rule only counts packets. Examples:
+///
+/// ```text
+/// -m conntrack --ctstate NEW -j LOG    (All, "LOG")
+/// -p tcp -j REJECT                     (Protocol, "REJECT")
+/// -s 10.9.0.0/16 -j DROP               (Particular, "DROP")
+/// ```
 fn parse_rule(rule: &str) -> (Scope, &str) {
     let mut words = split_words(rule);
     let mut scope = Scope::All;
     while let Some(word) = words.next() {
+        // Options that are not listed select particular packets.
         let is_general = match word {
             "-j" | "-g" => return (scope, words.next().unwrap_or_default()),
-            // The options of a match follow, and set the scope.
+            // Loading a match module or adding a comment selects nothing. The module's own options follow.
             "-m" | "--comment" => words.next().is_some(),
+            // Only new connections matter, so a list of states that includes `NEW` covers all of them.
             "--ctstate" | "--state" => words.next().is_some_and(|states| states.contains("NEW")),
             "-p" if scope == Scope::All => {
                 scope = Scope::Protocol;
@@ -273,7 +321,8 @@ fn parse_rule(rule: &str) -> (Scope, &str) {
     (scope, "")
 }
 
-/// Splits a rule at the spaces that are outside of quotes.
+/// Splits a rule at the spaces that are outside of quotes, so that `--comment "a b"` has two words. A quote
+/// after a backslash does not count.
 fn split_words(rule: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let mut is_escaped = false;

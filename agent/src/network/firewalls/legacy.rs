@@ -29,7 +29,9 @@ pub(super) fn has_filter_table(ipv6: bool) -> bool {
 
 /// Returns a hash of the rules and policies in the table `filter`.
 pub(super) fn hash_filter_table(ipv6: bool) -> nix::Result<u64> {
-    // The last two values are the places of `next_offset` and `counters` in `ip6t_entry` and `ipt_entry`.
+    // Each rule starts with an `ip6t_entry` or `ipt_entry`. `length_at` is the offset of its field
+    // `next_offset`, which is the length of the rule, and `counters_at` is the offset of its field
+    // `counters`.
     let (family, level, length_at, counters_at) = if ipv6 {
         (AddressFamily::Inet6, libc::SOL_IPV6, 142, 152)
     } else {
@@ -50,7 +52,7 @@ pub(super) fn hash_filter_table(ipv6: bool) -> nix::Result<u64> {
     let mut rules = &table[ENTRIES_HEADER_BYTES..];
     while let Some(length) = rules.get(length_at..).and_then(<[u8]>::first_chunk) {
         let (rule, rest) = rules.split_at_checked(u16::from_ne_bytes(*length).into()).ok_or(Errno::EPROTO)?;
-        // The counters change with each packet.
+        // The counters change with each packet, so only the bytes before and after them are hashed.
         hasher.write(rule.get(..counters_at).ok_or(Errno::EPROTO)?);
         hasher.write(rule.get(counters_at + COUNTERS_BYTES..).ok_or(Errno::EPROTO)?);
         rules = rest;

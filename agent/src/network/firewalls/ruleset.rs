@@ -38,7 +38,7 @@ impl From<bool> for TruthValue {
     }
 }
 
-/// Possible outcomes for a packet, besides being dropped.
+/// What may happen to a packet in a chain. Both flags are unset if it is certainly dropped.
 #[derive(Debug, Clone, Copy, Default)]
 struct Outcomes {
     is_accepted: bool,
@@ -48,7 +48,8 @@ struct Outcomes {
 
 #[derive(Debug, Default)]
 struct Chain {
-    /// Empty unless this is a base chain.
+    /// Netfilter hook, such as `input`, of a base chain. It is empty for a chain that is only reached by
+    /// jumps.
     hook: String,
     drops_by_default: bool,
     /// Statements of each rule.
@@ -63,16 +64,15 @@ impl Ruleset {
     pub(super) fn parse(json: &str) -> serde_json::Result<Self> {
         let listing: Value = serde_json::from_str(json)?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let name_table =
-            |object: &Value, field: &str| format!("{} {}", text(&object["family"]), text(&object[field]));
+        let format_table = |object: &Value| format!("{} {}", text(&object["family"]), text(&object["table"]));
         let mut chains = BTreeMap::<_, Chain>::new();
         for object in list_items(&listing["nftables"]) {
             if let Some(chain) = object.get("chain") {
-                let entry = chains.entry((name_table(chain, "table"), text(&chain["name"]))).or_default();
+                let entry = chains.entry((format_table(chain), text(&chain["name"]))).or_default();
                 entry.hook = text(&chain["hook"]);
                 entry.drops_by_default = chain["policy"] == "drop";
             } else if let Some(rule) = object.get("rule") {
-                let entry = chains.entry((name_table(rule, "table"), text(&rule["chain"]))).or_default();
+                let entry = chains.entry((format_table(rule), text(&rule["chain"]))).or_default();
                 entry.rules.push(list_items(&rule["expr"]).to_vec());
             }
         }
@@ -85,6 +85,7 @@ impl Ruleset {
 
     /// Returns the table of each chain that a probe may pass.
     pub(super) fn list_filtering_tables(&self) -> impl Iterator<Item = &str> {
+        // The port is irrelevant here, because only the hook and the address family are compared.
         let probes = [Probe::Forward { ipv6: false }, Probe::Forward { ipv6: true }, Probe::Dns { port: 0 }];
         let chains = self.0.iter();
         chains
@@ -97,7 +98,9 @@ impl Ruleset {
         let mut entered = self.0.iter().filter(|((table, _), chain)| probe.enters(table, chain));
         let blocking = entered.find(|((table, _), chain)| {
             let Outcomes { is_accepted, returns } = self.follow_chain(table, chain, probe, 0);
-            !is_accepted && (!returns || chain.drops_by_default)
+            // A packet that leaves a base chain without a verdict gets the chain's policy.
+            let may_pass = is_accepted || (returns && !chain.drops_by_default);
+            !may_pass
         });
         blocking.map(|((_, name), _)| name.as_str())
     }
@@ -120,29 +123,39 @@ impl Ruleset {
     fn follow_chain(&self, table: &str, chain: &Chain, probe: Probe, depth: usize) -> Outcomes {
         let mut outcomes = Outcomes::default();
         for (applies, verdict) in chain.rules.iter().flat_map(|rule| list_verdicts(rule, probe)) {
-            let follow = |name| match self.find_chain(table, name) {
-                Some(next) if depth < MAX_DEPTH => self.follow_chain(table, next, probe, depth + 1),
-                // The chain cannot be examined, so anything may happen.
-                _ => Outcomes { is_accepted: true, returns: true },
-            };
             // `continues` is set if a packet that matches this rule may still reach the next rule.
-            let (next, continues) = match verdict {
+            let (of_rule, continues) = match verdict {
                 Verdict::Accept => (Outcomes { is_accepted: true, returns: false }, false),
                 Verdict::Drop => (Outcomes::default(), false),
                 Verdict::Return => (Outcomes { is_accepted: false, returns: true }, false),
-                Verdict::Goto(name) => (follow(name), false),
+                // After a `goto`, a packet that returns leaves this chain, too.
+                Verdict::Goto(name) => (self.follow_called_chain(table, name, probe, depth), false),
+                // After a `jump`, a packet that returns continues with the next rule of this chain.
                 Verdict::Jump(name) => {
-                    let called = follow(name);
+                    let called = self.follow_called_chain(table, name, probe, depth);
                     (Outcomes { returns: false, ..called }, called.returns)
                 }
             };
-            outcomes.is_accepted |= next.is_accepted;
-            outcomes.returns |= next.returns;
-            if outcomes.is_accepted || (applies == TruthValue::Yes && !continues) {
+            outcomes.is_accepted |= of_rule.is_accepted;
+            outcomes.returns |= of_rule.returns;
+            // One way to be accepted shows that the chain does not block. And if the rule certainly ends the
+            // chain, no later rule is reached.
+            let certainly_ends = applies == TruthValue::Yes && !continues;
+            if outcomes.is_accepted || certainly_ends {
                 return outcomes;
             }
         }
+        // The packet may reach the end of the chain.
         Outcomes { returns: true, ..outcomes }
+    }
+
+    /// Returns what may happen to the probe in the chain `name`, which a chain at `depth` calls.
+    fn follow_called_chain(&self, table: &str, name: &str, probe: Probe, depth: usize) -> Outcomes {
+        match self.find_chain(table, name) {
+            Some(chain) if depth < MAX_DEPTH => self.follow_chain(table, chain, probe, depth + 1),
+            // The chain cannot be examined, so anything may happen.
+            _ => Outcomes { is_accepted: true, returns: true },
+        }
     }
 }
 
@@ -155,7 +168,13 @@ enum Verdict<'a> {
     Goto(&'a str),
 }
 
-/// Returns the verdicts that a rule may give, each with whether it applies to the packet.
+/// Returns the verdicts that a rule may give, each with whether it applies to the packet. A rule is a list of
+/// statements, and a verdict applies if all conditions before it hold. For example, `tcp dport 22 accept` is:
+///
+/// ```text
+/// [{"match": {"op": "==", "left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": 22}},
+///  {"accept": null}]
+/// ```
 fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)> {
     let mut applies = TruthValue::Yes;
     let mut verdicts = Vec::new();
@@ -166,16 +185,19 @@ fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)>
             let operator = condition["op"].as_str().unwrap_or_default();
             applies = applies.min(probe.compare(&condition["left"], operator, &condition["right"]));
         } else if let Some(map) = statement.get("vmap") {
-            // The listing lacks the elements of a named map, so the map may accept the packet.
+            // A verdict map has `[value, verdict]` pairs. The listing lacks the elements of a named map, so
+            // such a map may accept the packet.
             if map["data"].is_string() {
                 verdicts.push((applies.min(TruthValue::Maybe), Verdict::Accept));
             }
             for element in list_items(&map["data"]["set"]) {
                 let is_selected = applies.min(probe.compare(&map["key"], "==", &element[0]));
-                verdicts.extend(parse_verdict(&element[1]).map(|verdict| (is_selected, verdict)));
+                if let Some(verdict) = parse_verdict(&element[1]) {
+                    verdicts.push((is_selected, verdict));
+                }
             }
-        } else if statement.get("counter").or(statement.get("log")).is_none() {
-            // An unknown statement may be a condition.
+        } else if statement.get("counter").is_none() && statement.get("log").is_none() {
+            // Counting and logging have no effect, but any other statement may be a condition.
             applies = applies.min(TruthValue::Maybe);
         }
     }
@@ -186,7 +208,7 @@ fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)>
 fn parse_verdict(statement: &Value) -> Option<Verdict<'_>> {
     let (kind, details) = statement.as_object()?.iter().next()?;
     match kind.as_str() {
-        // A program decides about queued packets.
+        // A program decides about queued packets, so they may be accepted. `xt` is a target of iptables.
         "accept" | "queue" => Some(Verdict::Accept),
         "drop" | "reject" => Some(Verdict::Drop),
         "xt" if details["name"] == "REJECT" => Some(Verdict::Drop),
@@ -229,12 +251,14 @@ impl Probe {
 
     /// Compares a property of the packet with a value, or with a set of values.
     fn compare(self, property: &Value, operator: &str, values: &Value) -> TruthValue {
-        // A condition on a header that the packet lacks is false, also if it is negated.
+        // A condition on a header that the packet lacks is false, even if it is negated. Every packet has an
+        // Ethernet header and a transport header (`th`).
         let header = property["payload"]["protocol"].as_str();
         if header.is_some_and(|header| !["ether", "th", self.family(), self.protocol().0].contains(&header)) {
             return TruthValue::No;
         }
         let values = list_items(values.get("set").unwrap_or(values));
+        // The packet has to equal one of the values, and the disjunction of truth values is their maximum.
         let is_equal =
             values.iter().map(|value| self.has_value(property, value)).max().unwrap_or(TruthValue::Maybe);
         match (operator, is_equal) {
@@ -247,12 +271,7 @@ impl Probe {
 
     /// Returns whether a property of the packet, such as `meta iifname`, equals one value.
     fn has_value(self, property: &Value, value: &Value) -> TruthValue {
-        let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
-        let Some(name) =
-            kinds.iter().find_map(|(kind, field)| Some((*kind, property[kind][field].as_str()?)))
-        else {
-            return TruthValue::Maybe;
-        };
+        let Some(name) = parse_property(property) else { return TruthValue::Maybe };
         let is_forwarded = matches!(self, Probe::Forward { .. });
         match (name, value.as_str()) {
             // The elements of a named set are not listed.
@@ -270,6 +289,7 @@ impl Probe {
                 (*value == self.protocol().1).into()
             }
             (("ct", "state"), Some(state)) => (state == "new").into(),
+            // The probe goes directly to the other container, so its destination is not translated.
             (("ct", "status"), Some("dnat")) if is_forwarded => TruthValue::No,
             (("payload", "dport"), None) => self.has_port(value),
             _ => TruthValue::Maybe,
@@ -288,7 +308,15 @@ impl Probe {
     }
 }
 
-/// Returns whether the name of a container's link matches a pattern.
+/// Returns the kind and the name of a packet's property: `("meta", "iifname")` for
+/// `{"meta": {"key": "iifname"}}`. Returns `None` for other kinds than `meta`, `ct` and `payload`.
+fn parse_property(property: &Value) -> Option<(&'static str, &str)> {
+    let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
+    kinds.into_iter().find_map(|(kind, field)| Some((kind, property[kind][field].as_str()?)))
+}
+
+/// Returns whether the name of a container's link matches a pattern: certainly for `wh*` or `w*`, maybe for
+/// `wh1*`, and not for `eth*`. A pattern without `*` names one fixed interface, and so counts as no match.
 fn match_link(pattern: &str) -> TruthValue {
     match pattern.strip_suffix('*') {
         Some(prefix) if LINK_PREFIX.starts_with(prefix) => TruthValue::Yes,
