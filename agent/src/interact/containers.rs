@@ -1,9 +1,9 @@
 //! Starts, stops and changes standalone containers, and waits for their exit: `docker start`, `stop`,
 //! `restart`, `update`, `wait` and `checkpoint`.
 //!
-//! Each public function serves one request of a client, and returns either `Ended`, with an exit code and a
-//! message, or a `Refusal`. Most of them first wait until the controllers have stored the container's new
-//! state, so that a following `docker ps` shows it.
+//! A request is answered either with `Ended`, which has an exit code and a message, or with a `Refusal`.
+//! Before a start, a stop or an exit is reported, the agent waits until the controllers have stored the
+//! container's new state, so that a following `docker ps` shows it.
 
 use std::time::Duration;
 

@@ -63,8 +63,7 @@ pub enum CniError {
 pub(super) struct CniRunner {
     options: CniOptions,
     /// Connections that exist, or are being created or removed, by task and VNI (the cluster's number for the
-    /// network). An entry also acts as a lock: only the caller that has inserted it may start to add or clean
-    /// up that connection.
+    /// network). An entry keeps `connect` and `remove_leftovers` from running plugins for that connection.
     active: Mutex<BTreeSet<(TaskId, u32)>>,
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the cluster's floating address on exactly one node. The floating address is a virtual IP in the
 //! nodes' local network that fails over between nodes, as with VRRP.
 //!
-//! The leader only names the candidates and gives each a rank. That assignment is the node's `Part`. The
+//! The leader only names the candidates and gives each a rank. The node keeps that as its `Candidacy`. The
 //! candidates elect the holder among themselves by ARP (`claim`), so failover also works when the lost
 //! machine has the only controller.
 //!
@@ -39,12 +39,15 @@ const RESTART_SECONDS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLOUD_ADVICE: &str = "use the provider's load balancer or floating IP instead";
 
-/// This node's part in keeping the floating address.
+/// This node's role in holding the floating address.
 #[derive(Debug)]
 pub struct FloatingAddress {
     file: PathBuf,
-    part: Mutex<Option<Part>>,
-    has_new_part: Notify,
+    /// `None` while this node is not a candidate.
+    candidacy: Mutex<Option<Candidacy>>,
+    /// Wakes `run` when the leader has assigned a candidacy.
+    candidacy_changed: Notify,
+    /// True while the agent has a session with the leader.
     is_connected: AtomicBool,
     /// True while this node has the address.
     is_held: watch::Sender<bool>,
@@ -52,7 +55,7 @@ pub struct FloatingAddress {
 
 /// Candidacy of this node for the address.
 #[derive(Debug)]
-struct Part {
+struct Candidacy {
     address: Ipv4Addr,
     /// Position among the candidates. The node with the lowest rank takes a free address first.
     rank: u32,
@@ -70,22 +73,23 @@ struct Link {
     netlink: Netlink,
     index: u32,
     socket: ArpSocket,
+    /// State machine that decides whether this node listens, probes or holds the address.
     claim: Claim,
 }
 
 impl FloatingAddress {
-    /// Continues with the part that the previous agent had in this run directory.
+    /// Continues with the candidacy that the previous agent process has stored in this run directory.
     #[must_use]
     pub fn load(run_dir: &Path) -> Self {
         let file = run_dir.join(FILE);
         let parse = |text: String| {
             let (address, rank) = text.split_once(' ')?;
-            Some(Part::new(address.parse().ok()?, rank.parse().ok()?))
+            Some(Candidacy::new(address.parse().ok()?, rank.parse().ok()?))
         };
         FloatingAddress {
-            part: Mutex::new(fs::read_to_string(&file).ok().and_then(parse)),
+            candidacy: Mutex::new(fs::read_to_string(&file).ok().and_then(parse)),
             file,
-            has_new_part: Notify::new(),
+            candidacy_changed: Notify::new(),
             is_connected: AtomicBool::new(false),
             is_held: watch::Sender::new(false),
         }
@@ -100,33 +104,36 @@ impl FloatingAddress {
         self.is_held.subscribe()
     }
 
-    /// Applies the leader's order. An order without an address ends this node's candidacy.
-    pub(crate) async fn assign(&self, order: &v1::FloatingAddress) {
-        let mut part = self.part.lock().await;
-        let address = order.address.parse().ok();
-        if address.is_none() && part.is_none() {
+    /// Applies and stores the candidacy that the leader has assigned. An assignment without an address ends
+    /// this node's candidacy.
+    pub(crate) async fn assign(&self, assignment: &v1::FloatingAddress) {
+        let mut candidacy = self.candidacy.lock().await;
+        let address = assignment.address.parse().ok();
+        if address.is_none() && candidacy.is_none() {
             return;
         }
-        let outdated = part.take_if(|old| Some(old.address) != address);
-        if let Some(Part { address, link: Some(link), .. }) = outdated {
+        // If the address has changed or is gone, the old candidacy ends, and its address is removed from the
+        // link.
+        let outdated = candidacy.take_if(|old| Some(old.address) != address);
+        if let Some(Candidacy { address, link: Some(link), .. }) = outdated {
             if let Err(error) = link.netlink.remove_address(link.index, address.into()).await {
                 tracing::warn!(%error, "the floating address stays until its lifetime ends");
             }
             self.is_held.send_replace(false);
         }
         if let Some(address) = address {
-            let part = part.get_or_insert_with(|| Part::new(address, order.rank));
-            part.rank = order.rank;
-            part.takes_over = order.takes_over;
-            self.has_new_part.notify_one();
+            let current = candidacy.get_or_insert_with(|| Candidacy::new(address, assignment.rank));
+            current.rank = assignment.rank;
+            current.takes_over = assignment.takes_over;
+            self.candidacy_changed.notify_one();
         }
-        let text = format!("{} {}", order.address, order.rank);
+        let text = format!("{} {}", assignment.address, assignment.rank);
         if let Err(error) = write_atomically(&self.file, text.as_bytes(), 0o600, Durability::None) {
             tracing::warn!(%error, file = %self.file.display(), "cannot store the floating address");
         }
     }
 
-    /// Gives up this node's part, and the address if it has it.
+    /// Ends this node's candidacy, and gives up the address if the node holds it.
     pub(crate) async fn resign(&self) {
         self.assign(&v1::FloatingAddress::default()).await;
     }
@@ -135,26 +142,28 @@ impl FloatingAddress {
     pub(crate) async fn run(&self) {
         loop {
             let is_connected = self.is_connected.load(Relaxed);
-            let delay = match self.part.lock().await.as_mut() {
-                Some(part) => {
-                    let delay = part.step(is_connected).await;
-                    let is_held = part.link.as_ref().is_some_and(|link| link.claim.is_held());
+            let delay = match self.candidacy.lock().await.as_mut() {
+                Some(candidacy) => {
+                    let delay = candidacy.step(is_connected).await;
+                    let is_held = candidacy.link.as_ref().is_some_and(|link| link.claim.is_held());
                     self.is_held.send_if_modified(|old| std::mem::replace(old, is_held) != is_held);
                     delay
                 }
+                // Nothing is to be done until the leader assigns a candidacy.
                 None => Duration::MAX,
             };
             tokio::select! {
                 () = sleep(delay) => {}
-                () = self.has_new_part.notified() => {}
+                () = self.candidacy_changed.notified() => {}
             }
         }
     }
 
-    /// Extends the lease, so that the address stays while the agent restarts. A failover would end all
-    /// connections to the address.
+    /// Extends the lease, so that the address stays while the agent restarts, because a failover would end
+    /// all connections to the address. Takes the candidacy away from `run`, so that no later tick shortens
+    /// the lease.
     pub(crate) async fn hold_for_restart(&self) {
-        if let Some(Part { address, link: Some(link), .. }) = self.part.lock().await.take()
+        if let Some(Candidacy { address, link: Some(link), .. }) = self.candidacy.lock().await.take()
             && link.claim.is_held()
             && let Err(error) = link.netlink.lease_address(link.index, address, RESTART_SECONDS).await
         {
@@ -163,9 +172,9 @@ impl FloatingAddress {
     }
 }
 
-impl Part {
+impl Candidacy {
     fn new(address: Ipv4Addr, rank: u32) -> Self {
-        Part { address, rank, takes_over: false, link: None, status: String::new() }
+        Candidacy { address, rank, takes_over: false, link: None, status: String::new() }
     }
 
     /// Runs a tick, and returns the time until the next one.
@@ -173,7 +182,8 @@ impl Part {
         let (status, delay) = match self.tick(is_connected).await {
             Ok(status) => (status, TICK),
             Err(error) => {
-                // The address ends with its lifetime, unless the next attempt finds it.
+                // The next tick looks for the link again. If this node holds the address, the kernel removes
+                // it when its lease ends, unless that tick finds it first.
                 self.link = None;
                 (Some(format!("this node cannot have it: {error:#}")), RETRY_DELAY)
             }
@@ -193,19 +203,21 @@ impl Part {
         let takes_over = std::mem::take(&mut self.takes_over);
         let link = match &mut self.link {
             Some(link) => link,
-            missing => missing.insert(Link::find(address).await?),
+            None => self.link.insert(Link::find(address).await?),
         };
         let Some(own_mac) = link.netlink.find_mac_address(link.index).await? else {
             bail!("its link is disconnected, or does not use ARP");
         };
-        let other = link.socket.find_other_user(own_mac, address);
+        let other_holder = link.socket.find_other_user(own_mac, address);
         if takes_over {
             link.claim = Claim::take();
         }
+        // With the address as the sender, the ARP request is an announcement. With `0.0.0.0`, it is a probe.
         let ask = |socket: &ArpSocket, sender| {
             socket.ask(own_mac, sender, address).context("cannot send an ARP packet")
         };
-        match link.claim.tick(TickInput { has_heard_other: other.is_some(), is_connected, rank: self.rank }) {
+        let input = TickInput { has_heard_other: other_holder.is_some(), is_connected, rank: self.rank };
+        match link.claim.tick(input) {
             Action::Wait => {}
             Action::Probe => ask(&link.socket, Ipv4Addr::UNSPECIFIED)?,
             Action::Hold => {
@@ -217,8 +229,8 @@ impl Part {
         if link.claim.is_held() {
             return Ok(Some("this node has it".to_owned()));
         }
-        Ok(other
-            .map(|other| format!("the machine with the MAC address {} has it", format_mac_address(other))))
+        Ok(other_holder
+            .map(|mac| format!("the machine with the MAC address {} has it", format_mac_address(mac))))
     }
 }
 
@@ -226,14 +238,18 @@ impl Link {
     /// Finds the link with the most specific subnet that contains the address.
     async fn find(address: Ipv4Addr) -> Result<Self> {
         let netlink = Netlink::open().context("cannot open a netlink socket")?;
+        // Each entry is an address of the machine, its prefix length, and the index of its link.
         let (same, others): (Vec<_>, Vec<_>) =
             netlink.list_addresses().await?.into_iter().partition(|(own, ..)| *own == address);
+        // The agent adds the floating address with the prefix /32, so any other prefix means that it is not
+        // the agent's.
         if same.iter().any(|(_, prefix, _)| *prefix < 32) {
             bail!("it is an ordinary address of this machine; choose a free one");
         }
-        let around =
+        let in_same_subnet =
             others.into_iter().filter(|(own, prefix, _)| Subnet::new(*own, *prefix).contains(address));
-        let (.., index) = around.max_by_key(|(_, prefix, _)| *prefix).with_context(explain_missing_link)?;
+        let (.., index) =
+            in_same_subnet.max_by_key(|(_, prefix, _)| *prefix).with_context(explain_missing_link)?;
         let socket = ArpSocket::open(index).context("cannot open a socket for ARP")?;
         // If the link has the address already, the previous agent process held it, and this process continues
         // to hold it.

@@ -75,7 +75,7 @@ impl HostSocket {
         }
     }
 
-    /// Forwards traffic until the returned task is aborted. Open connections continue.
+    /// Forwards traffic until the returned Tokio task is aborted. Open TCP connections continue after that.
     pub(crate) fn serve(
         self,
         to: SocketAddrV4,
@@ -112,9 +112,11 @@ pub(crate) async fn forward_tcp(
             // If the target doesn't accept the connection, the client only sees that its own connection is
             // closed.
             if let Ok(Ok(mut container)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
-                let (_, _) = (client.set_nodelay(true), container.set_nodelay(true));
-                // The connection ends if the limit changes so that it excludes this client. It continues if
-                // the limit's sender is dropped.
+                let _ = client.set_nodelay(true);
+                let _ = container.set_nodelay(true);
+                // The connection ends if the limit changes so that it excludes this client. If the limit's
+                // sender is dropped, this yields `false`, which the `select!` ignores, so the connection
+                // continues.
                 let refused = async {
                     limit.wait_for(|limit| !is_allowed(limit.as_deref(), address.ip())).await.is_ok()
                 };
@@ -135,8 +137,8 @@ pub(crate) async fn forward_udp(
     limit: watch::Receiver<SourceLimit>,
 ) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    // These tasks are aborted together with this function, so that none of them keeps the listening socket
-    // open.
+    // These Tokio tasks are aborted together with this function, so that none of them keeps the listening
+    // socket open. Each one returns the address of its client when that has become idle.
     let mut response_tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {

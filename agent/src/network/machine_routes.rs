@@ -20,7 +20,7 @@ use super::netlink::Netlink;
 /// Routes with this or a shorter prefix work like a default route. They do not tell which addresses are in
 /// use.
 const SUMMARY_PREFIX: u8 = 8;
-/// Longest prefix that is reported, so that routes to single machines share an entry.
+/// Longest prefix that is reported. Routes to single machines are widened to it, so that they share an entry.
 const MAX_PREFIX: u8 = 24;
 /// Largest number of subnets that are reported.
 const MAX_SUBNETS: usize = 100;
@@ -43,6 +43,8 @@ impl RouteTable {
     pub fn update(&mut self, routes: Vec<MachineRoute>) {
         let (own, foreign): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_own);
         self.own = own.into_iter().map(|route| route.subnet).collect();
+        // Of the previous foreign routes, only the overwritten ones stay: they are missing from the new list,
+        // and the agent now has a route to the same subnet.
         self.foreign
             .retain(|old| old.is_replaceable && self.own.contains(&old.subnet) && !foreign.contains(old));
         self.foreign.extend(foreign.into_iter().filter(|route| route.subnet.prefix() > SUMMARY_PREFIX));
@@ -101,7 +103,7 @@ impl RouteWatcher {
         loop {
             let Ok(mut ready) = self.notifications.readable().await else { return };
             let socket = self.notifications.as_raw_fd();
-            // `ENOBUFS` stands for notifications that did not fit into the queue.
+            // Discard all queued notifications. `ENOBUFS` stands for those that did not fit into the queue.
             while matches!(recv(socket, &mut [0; 16], MsgFlags::empty()), Ok(_) | Err(Errno::ENOBUFS)) {}
             ready.clear_ready();
             drop(ready);
@@ -117,6 +119,7 @@ impl RouteWatcher {
 
     async fn read(&mut self) -> Result<()> {
         let is_own_link = |name: &str| {
+            // Tunnels are named `vx` or `vxe` (encrypted), followed by the number of their network.
             let is_tunnel = ["vx", "vxe"]
                 .iter()
                 .any(|prefix| name.strip_prefix(prefix).is_some_and(|vni| vni.parse::<u32>().is_ok()));
@@ -132,7 +135,8 @@ impl RouteWatcher {
 fn subscribe() -> std::io::Result<AsyncFd<OwnedFd>> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
-    // The kernel sends no notification for the routes that end with a link or an address.
+    // When a link or an address disappears, the kernel removes its routes without a notification. So changes
+    // of links and addresses are subscribed to as well.
     let groups = libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_LINK;
     bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups.cast_unsigned()))?;
     // SAFETY: the socket owns its descriptor and never changes it.

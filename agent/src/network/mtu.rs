@@ -34,21 +34,29 @@ pub(super) fn fit_route_mtu(mtu: u32, gateway: IpAddr) -> u32 {
     mtu.max(if gateway.is_ipv6() { MIN_IPV6_MTU } else { 0 })
 }
 
-/// Returns the MTU of a container: the smallest one of its networks and of their paths, or `mtu` (the MTU of
-/// the links between nodes) if it is in no network of the cluster. The option of a network only lowers it,
-/// because larger packets would not arrive.
+/// Returns the MTU of a container, where `mtu` is the MTU of the links between nodes. A container in no
+/// network of the cluster gets `mtu` itself. Any other gets the smallest of these values, but at least the
+/// minimum of IPv6 if it uses IPv6:
+///
+/// * `mtu` less the headers of its tunnels;
+/// * the MTU option of each of its networks. The option cannot raise the MTU, because larger packets would
+///   not arrive;
+/// * the MTU of each path to another node that carries only smaller packets.
 pub(super) fn calculate_container_mtu(attached: &Attachment, mtu: u32, view: &ClusterView) -> u32 {
     if attached.addresses.is_empty() {
         return mtu;
     }
     let networks = || attached.addresses.keys().filter_map(|vni| view.networks.get(vni));
     let ipv6 = !attached.ipv6.is_empty();
-    let fitting =
-        calculate_network_mtu(mtu, networks().any(|network| network.encrypted || network.spans_sites), ipv6);
-    let narrow_paths = networks().flat_map(|network| {
+    // Packets between sites (separate private networks) use WireGuard, even if their network is not
+    // encrypted.
+    let uses_wireguard = networks().any(|network| network.encrypted || network.spans_sites);
+    let tunnel_mtu = calculate_network_mtu(mtu, uses_wireguard, ipv6);
+    let configured_mtus = networks().filter_map(|network| network.mtu);
+    let path_mtus = networks().flat_map(|network| {
         view.path_faults.keys().filter_map(move |path| view.find_path_mtu(network, path.node))
     });
-    let smallest = networks().filter_map(|network| network.mtu).chain(narrow_paths).fold(fitting, u32::min);
+    let smallest = configured_mtus.chain(path_mtus).fold(tunnel_mtu, u32::min);
     smallest.max(if ipv6 { MIN_IPV6_MTU } else { 0 })
 }
 

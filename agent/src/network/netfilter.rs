@@ -45,6 +45,8 @@ impl Message {
     }
 
     fn encode(&self) -> Vec<u8> {
+        // The netfilter header has the family, the version (0) and the resource. The netlink header is filled
+        // in below.
         let [high, low] = self.resource.to_be_bytes();
         let mut bytes =
             [&[0; NETLINK_HEADER_BYTES][..], &[self.family, 0, high, low], &self.attributes].concat();
@@ -58,7 +60,8 @@ impl Message {
 }
 
 /// Connection to the network namespace of the thread that opens it. The kernel does its work while a request
-/// is sent or an answer is read, so nothing has to wait for it.
+/// is sent or an answer is read. So the socket is non-blocking, and `EAGAIN` means that all answers were
+/// read.
 #[derive(Debug)]
 pub(super) struct Socket {
     socket: OwnedFd,
@@ -94,17 +97,21 @@ impl Socket {
             let mut rest = match recv(self.socket.as_raw_fd(), &mut self.buffer, MsgFlags::empty()) {
                 Ok(length) => &self.buffer[..length],
                 Err(Errno::EAGAIN) => break,
-                // There were too many errors for the socket's buffer.
+                // There were too many errors for the socket's buffer. The answers that did fit are still
+                // read.
                 Err(Errno::ENOBUFS) if failure != Some(Errno::ENOBUFS) => {
                     failure = Some(Errno::ENOBUFS);
                     continue;
                 }
                 Err(error) => return Err(error),
             };
+            // One datagram can contain several messages.
             while let Ok(answer) = NetlinkBuffer::new_checked(rest) {
                 is_answered = true;
                 match (answer.message_type(), answer.payload().split_first_chunk::<NETFILTER_HEADER_BYTES>())
                 {
+                    // These messages have an error code of four bytes in place of the netfilter header. It is
+                    // a negative errno, or 0 for an acknowledgement.
                     (NLMSG_ERROR | NLMSG_DONE, Some((code, _))) => {
                         let code = i32::from_ne_bytes(*code);
                         if code < 0 && failure.is_none() {

@@ -8,7 +8,8 @@ use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recv, sendto, socket,
 };
 
-/// Start of a packet: hardware addresses of Ethernet have 6 bytes, and addresses of IPv4 have 4.
+/// Start of a packet: the hardware type Ethernet (1), the protocol IPv4 (0x0800), and the sizes of their
+/// addresses (6 and 4 bytes).
 const FORMAT: [u8; 6] = [0, 1, 8, 0, 6, 4];
 /// Operation code of a request.
 const REQUEST: [u8; 2] = [0, 1];
@@ -57,8 +58,8 @@ impl ArpSocket {
         }
     }
 
-    /// Reads the waiting packets. Returns the hardware address of a machine other than `own` that has sent
-    /// one as `address`.
+    /// Reads the waiting packets. Returns the hardware address of another machine that has sent one with
+    /// `address` as its sender, and so uses that address. `own` is the hardware address of this machine.
     pub(super) fn find_other_user(&self, own: [u8; 6], address: Ipv4Addr) -> Option<[u8; 6]> {
         let mut found = None;
         for _ in 0..MAX_PACKETS {

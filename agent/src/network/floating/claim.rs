@@ -22,8 +22,8 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 const RENEWAL_TICKS: u32 = 5;
 /// Silence after which the node with the rank 0 takes the address.
 const SILENCE_TICKS: u32 = 12;
-/// Additional silence for each further rank, in which the node hears the announcement of a node with a lower
-/// rank.
+/// Additional silence for each further rank. It gives the node time to hear the announcement of a node with a
+/// lower rank, which takes the address first.
 const RANK_TICKS: u32 = 2;
 /// Additional silence for a node without a session. Its view of the tasks may be old, so it comes after all
 /// others.
@@ -56,7 +56,7 @@ pub(super) enum Action {
 /// Relation of this node to the address.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claim {
-    /// Time since this node took the address; `None` if it does not have it.
+    /// Time since this node took the address; `None` if it does not hold the address.
     held: Option<u32>,
     /// Time since another machine was heard.
     silence: u32,
@@ -67,6 +67,7 @@ pub(super) struct Claim {
 impl Claim {
     /// Creates the claim of a node that has the address, or takes it at the next tick.
     pub(super) fn take() -> Self {
+        // The silence starts at `RENEWAL_TICKS`, because a shorter one would count as a conflict.
         Claim { held: Some(0), silence: RENEWAL_TICKS, conflict: 0 }
     }
 
@@ -75,21 +76,42 @@ impl Claim {
     }
 
     /// Advances the state by one tick, and returns what the node has to do.
-    pub(super) fn tick(&mut self, TickInput { has_heard_other, is_connected, rank }: TickInput) -> Action {
-        self.silence = if has_heard_other { 0 } else { self.silence.saturating_add(1) };
-        let Some(held) = self.held else {
-            // This node is listening or probing.
-            let delay = rank.saturating_mul(RANK_TICKS) + if is_connected { 0 } else { DISCONNECTED_TICKS };
-            if self.silence.saturating_sub(SILENCE_TICKS) > delay {
-                *self = Claim { held: Some(1), ..Claim::take() };
-                return Action::Hold;
-            }
-            return if self.silence > RENEWAL_TICKS { Action::Probe } else { Action::Wait };
-        };
-        // This node holds the address.
+    pub(super) fn tick(&mut self, input: TickInput) -> Action {
+        self.silence = if input.has_heard_other { 0 } else { self.silence.saturating_add(1) };
+        match self.held {
+            None => self.tick_as_candidate(input),
+            Some(held) => self.tick_as_holder(held, input),
+        }
+    }
+
+    /// Takes the address if its holder has been silent for this node's timeout. Before that, probes as soon
+    /// as an announcement is overdue.
+    fn tick_as_candidate(&mut self, TickInput { is_connected, rank, .. }: TickInput) -> Action {
+        let extra_delay = rank.saturating_mul(RANK_TICKS) + if is_connected { 0 } else { DISCONNECTED_TICKS };
+        if self.silence.saturating_sub(SILENCE_TICKS) > extra_delay {
+            // This tick already announces the address, so it counts as the first tick of holding.
+            *self = Claim { held: Some(1), ..Claim::take() };
+            Action::Hold
+        } else if self.silence > RENEWAL_TICKS {
+            Action::Probe
+        } else {
+            Action::Wait
+        }
+    }
+
+    /// Releases the address if this node loses a conflict. Otherwise, renews the address every
+    /// `RENEWAL_TICKS`, and probes in between while there is a conflict. `held` is the time since this node
+    /// took the address.
+    fn tick_as_holder(
+        &mut self,
+        held: u32,
+        TickInput { has_heard_other, is_connected, rank }: TickInput,
+    ) -> Action {
+        // A conflict lasts while another machine was heard within its interval of announcements.
         self.conflict = if self.silence < RENEWAL_TICKS { self.conflict + 1 } else { 0 };
-        // One packet may be the last one of the previous holder, so a connected node waits whether the
-        // conflict lasts.
+        // A single packet may be the last one of the previous holder, so a node with a session yields only if
+        // the conflict lasts. The higher its rank, the sooner it yields. A node without a session yields at
+        // once.
         let conflict_timeout = CONFLICT_TICKS.saturating_sub(rank.saturating_mul(RENEWAL_TICKS));
         if has_heard_other && (!is_connected || self.conflict > conflict_timeout) {
             *self = Claim::default();
