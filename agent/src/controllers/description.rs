@@ -1,6 +1,6 @@
 //! Describes this node to the controllers, and keeps the description up to date while the agent runs.
 //!
-//! The description is the value of a `watch` channel. Each `update_…` function is a background loop that
+//! The description is the value of a `watch` channel. Each `update_*` function is a background loop that
 //! maintains some of its fields, and `session/connected.rs` sends every change to the leader.
 
 use std::collections::BTreeSet;

@@ -30,7 +30,7 @@ use jumps::{Listing, OwnChain};
 use ruleset::{Probe, Ruleset};
 
 const FIREWALLD_TABLE: &str = "inet firewalld";
-/// Command that makes firewalld trust the links to containers (`wh…`) and the tunnels to other nodes (`vx…`).
+/// Command that makes firewalld trust the links to containers (`wh*`) and the tunnels to other nodes (`vx*`).
 const TRUST_LINKS: &str = "firewall-cmd --permanent --zone=trusted --add-interface=wh+ --add-interface=vx+";
 
 /// Makes other packet filters accept the traffic of containers, and finds the filters that block this traffic

@@ -345,9 +345,9 @@ impl ConnectedSession<'_> {
                     proxy.apply_update(update).await;
                 }
             }
-            Message::FloatingAddress(part) => {
+            Message::FloatingAddress(role) => {
                 self.has_floating_role = true;
-                self.session.floating_address.assign(&part).await;
+                self.session.floating_address.assign(&role).await;
             }
             Message::Registries(registries) => worker.registries().update(registries),
             Message::RemoveVolumes(request) => self.remove_volumes(request).await?,
