@@ -35,7 +35,7 @@ use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 use super::store::{Store, delete};
 use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
-use crate::tasks::task::now_millis;
+use crate::tasks::task::now;
 
 /// Name of the record in the directory of a unit. It is stored on the disks of nodes.
 const RECORD_FILE: &str = "record.json";
