@@ -1,13 +1,18 @@
-//! Sessions of the agents. This module contains their streams, async tasks and timers. The module
-//! [`super::decide::dispatcher`] decides which messages are sent.
+//! Serves the sessions of the agents. A session is the long-lived gRPC stream on which an agent reports to
+//! the leader and receives its assignment.
+//!
+//! This module contains the streams, tokio tasks and timers. The decisions, such as which messages are sent,
+//! are made without I/O by the dispatcher's state in [`super::decide::dispatcher`].
 //!
 //! [`Sessions`] exist for one term of this controller as leader. When the term ends, the sessions end too,
 //! and the agents connect to the next leader.
 //!
 //! * `sessions`: access to the dispatcher's state, and notifications when it changes
-//! * `session_stream`: reads and writes the stream of one session; `agent_streams`: further streams to agents
-//! * `pushes`: images that agents push now
-//! * `changes`: passes changes of the cluster's state to the dispatcher; `proposals`: proposes its commands
+//! * `session_stream`: reads and writes the stream of one session
+//! * `agent_streams`: further streams that agents open on request
+//! * `pushes`: the images that each agent may currently push
+//! * `changes`: passes changes of the cluster's state to the dispatcher
+//! * `proposals`: proposes the dispatcher's commands to Raft
 
 mod agent_streams;
 mod changes;
@@ -33,9 +38,11 @@ use crate::core::{Core, Extension};
 
 /// Access to the agents' sessions while this controller leads.
 pub struct Dispatcher {
+    /// Sessions of the current term. `None` while this controller is not the leader.
     current: watch::Sender<Option<Arc<Sessions>>>,
-    /// Number of the latest session. Within a term, assignments are ordered by this number, so it never
-    /// decreases, even if the loops of a term are restarted.
+    /// Number of the latest session, as of the last call of `end_term`. The leader's loops can be restarted
+    /// within one term, which creates new `Sessions`. These continue to count from this number, because the
+    /// assignments of one term are ordered by their session's number.
     last_session: AtomicU64,
 }
 
@@ -72,7 +79,8 @@ impl Dispatcher {
     /// Ends all sessions of a term, and stops accepting new ones.
     pub(super) fn end_term(&self, sessions: &Arc<Sessions>) {
         self.current.send_replace(None);
-        self.last_session.store(sessions.end_all(), Ordering::Relaxed);
+        let last_session = sessions.end_all();
+        self.last_session.store(last_session, Ordering::Relaxed);
     }
 
     /// Returns the agents' sessions if this controller is the leader.

@@ -1,4 +1,6 @@
 //! The interface through which the leader and the server call features without knowing them.
+//!
+//! A feature is a module below `features/`, such as autoscaling, with its own state, loops and API.
 
 use std::sync::Arc;
 
@@ -17,7 +19,8 @@ pub(crate) trait Feature: Sync {
     /// Runs once when the controller starts, before it serves calls or leads.
     fn prepare(&self, _core: &Core) {}
 
-    /// Adds the gRPC service for clients. The console and delegated clients can call it too.
+    /// Adds the feature's gRPC service for clients. The web console can call it too, and so can the leader
+    /// itself when it acts for a user (`access/delegation.rs`).
     fn add_client_service(&self, routes: Routes, _core: &Arc<Core>) -> Routes {
         routes
     }
@@ -31,7 +34,8 @@ pub(crate) trait Feature: Sync {
     /// progress that the next leader needs belongs in the replicated state.
     fn spawn_loops(&self, _loops: &mut Loops, _core: &Arc<Core>, _sessions: &Arc<Sessions>) {}
 
-    /// Consumes an agent's message that is meant for this feature. Returns any other message.
+    /// Consumes an agent's message and returns `None` if the message is meant for this feature. Returns any
+    /// other message unchanged.
     fn intercept_message(&self, _sessions: &Sessions, _key: SessionKey, message: Message) -> Option<Message> {
         Some(message)
     }

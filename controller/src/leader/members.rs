@@ -1,8 +1,9 @@
 //! Keeps the members of the Raft group equal to the table of controllers, which is part of the replicated
 //! state:
 //! * a controller in the table that is not a member becomes a learner;
-//! * a learner that has caught up and is to vote gets the key for secrets, and becomes a voter;
-//! * a voter that is not to vote becomes a learner;
+//! * a learner that should vote according to the table, and has caught up, gets the key that encrypts secrets
+//!   and becomes a voter;
+//! * a voter that should not vote according to the table becomes a learner;
 //! * a member that is not in the table is removed.
 //!
 //! The table changes first, so the next leader finishes whatever a crash interrupts.
@@ -30,16 +31,18 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     loop {
         record_addresses(&core).await?;
         raise_level(&core).await?;
-        // The Raft status changes with every log entry, so it is only watched while it can make a change
-        // possible. A demoted controller stays a learner, and the status is watched as long as there are
-        // learners.
-        let (next_change, must_watch_status) = {
+        // The Raft status changes with every log entry, so it is only watched while it can enable a further
+        // step:
+        // * the group has learners, which may catch up (this includes demoted controllers);
+        // * the group differs from the table;
+        // * this controller supports a higher feature level than the cluster has.
+        let (group_change, must_watch_status) = {
             let status = raft_status.borrow_and_update();
             let state = core.published.state();
-            let is_pending = !status.learners.is_empty() || !matches_table(&state, &status);
-            (next_change(&state, &status), is_pending || state.level() < core.max_feature_level)
+            let group_may_change = !status.learners.is_empty() || !matches_table(&state, &status);
+            (next_change(&state, &status), group_may_change || state.level() < core.max_feature_level)
         };
-        if let Some(change) = next_change {
+        if let Some(change) = group_change {
             apply_change(&core, term, change).await?;
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
@@ -59,14 +62,22 @@ fn concerns_controllers(event: &Event) -> bool {
     matches!(event, Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. })
 }
 
+/// Tries one change of the Raft group. If the change is not possible yet, the result is `Ok` too, and `run`
+/// tries again.
 async fn apply_change(core: &Core, term: u64, change: GroupChange) -> LoopResult {
     let result = match &change {
         GroupChange::Add(controller) => {
             core.raft.add_learner(controller.id.0, controller.address.clone().into()).await
         }
-        // A majority of voters must be able to read the secrets without this leader.
-        GroupChange::Promote(id) if !vault::prepare_voter(core, term, *id).await => return Ok(()),
-        GroupChange::Promote(id) => core.raft.promote(id.0).await,
+        GroupChange::Promote(id) => {
+            // A majority of voters must be able to read the secrets without this leader. So the learner gets
+            // the key first.
+            let may_vote = vault::prepare_voter(core, term, *id).await;
+            if !may_vote {
+                return Ok(());
+            }
+            core.raft.promote(id.0).await
+        }
         GroupChange::Demote(id) => core.raft.demote(id.0).await,
         GroupChange::Remove(id) => core.raft.remove(id.0).await,
     };

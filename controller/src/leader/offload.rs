@@ -1,5 +1,7 @@
-//! Runs decisions that may take long, such as the choice of nodes for tasks, on a separate thread, so that
-//! they do not block other work.
+//! Runs work whose duration grows with the number of the cluster's tasks, such as the choice of nodes, so
+//! that it does not block the tokio runtime.
+//!
+//! "Task" always means a task of a service here, not a tokio task.
 
 use std::{
     num::NonZero,
@@ -19,8 +21,8 @@ const LARGE_STATE_TASKS: usize = 10_000;
 /// Number of tasks for each thread that shares a scan of all tasks.
 const TASKS_PER_THREAD: usize = 100_000;
 
-/// Runs `decision`, which works on `state` or a copy of it, on this thread or another thread. Returns `None`
-/// if it panicked.
+/// Runs `decision` on this thread if `state` is small, and otherwise on tokio's pool for blocking work.
+/// `state` is only used to estimate the cost. Returns `None` if `decision` panicked.
 pub(crate) async fn run_decision<T: Send + 'static>(
     state: &State,
     decision: impl FnOnce() -> T + Send + 'static,
@@ -32,9 +34,10 @@ pub(crate) async fn run_decision<T: Send + 'static>(
     tokio::task::spawn_blocking(decision).await.ok()
 }
 
-/// Runs work that may look at every task of `state`. If there are many, another thread takes over the other
-/// work of this one.
+/// Runs `work`, which may scan every task of `state`, on this thread. If there are many tasks, tokio first
+/// moves its other futures from this thread to another one.
 pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
+    // `block_in_place` panics in a single-threaded runtime.
     let has_other_threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
     if state.task_count() >= LARGE_STATE_TASKS && has_other_threads() {
         tokio::task::block_in_place(work)
@@ -43,14 +46,17 @@ pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Converts items that together concern up to `task_count` tasks, in their order. Several threads share the
-/// work if there are many tasks, because each mostly waits for memory.
+/// Applies `convert` to each item, and returns the results in the order of `items`.
+///
+/// `task_count` is an upper bound for the number of tasks that all calls of `convert` visit together. If it
+/// is large, several threads share the items. That helps because the work mostly waits for memory.
 pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     task_count: usize,
     items: &[I],
     convert: impl Fn(&I) -> T + Sync,
 ) -> Vec<T> {
-    /// Only one caller at a time gets further threads, so that readers cannot multiply them.
+    /// Only the holder of this lock starts threads, so that concurrent calls do not multiply the number of
+    /// threads.
     static PARALLEL_LOCK: Mutex<()> = Mutex::new(());
     let convert_all = &|part: &[I]| Vec::from_iter(part.iter().map(&convert));
     let wanted_threads = (task_count / TASKS_PER_THREAD).min(items.len());
@@ -61,14 +67,21 @@ pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     let threads = wanted_threads.min(thread::available_parallelism().map_or(1, NonZero::get));
     thread::scope(|scope| {
         let parts = items.chunks(items.len().div_ceil(threads));
-        let started = Vec::from_iter(
-            parts.map(|part| (part, thread::Builder::new().spawn_scoped(scope, move || convert_all(part)))),
-        );
-        Vec::from_iter(started.into_iter().flat_map(|(part, thread)| match thread {
-            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
-            // The machine allows no further thread.
-            Err(_) => convert_all(part),
-        }))
+        let mut workers = Vec::new();
+        for part in parts {
+            let spawned = thread::Builder::new().spawn_scoped(scope, move || convert_all(part));
+            workers.push((part, spawned));
+        }
+        let mut results = Vec::new();
+        for (part, spawned) in workers {
+            let converted = match spawned {
+                Ok(worker) => worker.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                // The machine allows no further thread, so this thread converts the part.
+                Err(_) => convert_all(part),
+            };
+            results.extend(converted);
+        }
+        results
     })
 }
 

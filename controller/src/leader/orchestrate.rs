@@ -19,13 +19,15 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Duration of a decision beyond which a pause follows.
 const LONG_DECISION: Duration = Duration::from_millis(5);
-/// Number of tasks below which only a busy machine makes a decision long.
+/// Smallest number of the cluster's tasks with which there is a pause. With fewer tasks, a decision is long
+/// only because the machine is busy.
 const MIN_TASKS_FOR_PAUSE: usize = 1000;
-/// The pause is this many times as long as the decision.
+/// The pause is this many times as long as the decision, so that deciding takes a tenth of the time.
 const PAUSE_FACTOR: u32 = 9;
 /// Longest such pause.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// Runs until this controller is no longer the leader, or stops.
 pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     let mut changes = core.published.subscribe();
     let mut orchestrator = Orchestrator::default();
@@ -34,17 +36,20 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         let state = core.published.state();
         let started = Instant::now();
         let snapshot = state.clone();
+        // The closure may run on another thread, so it takes the orchestrator and hands it back with the
+        // commands.
         let decide = move || {
             let commands = orchestrator.decide(&snapshot, now);
             (orchestrator, commands)
         };
         // `state` only tells how large the decision is, and so whether it runs on another thread.
         match offload::run_decision(&state, decide).await {
-            Some((decided, commands)) => {
-                orchestrator = decided;
+            Some((returned_orchestrator, commands)) => {
+                orchestrator = returned_orchestrator;
                 let pause = choose_pause(state.task_count(), started.elapsed());
                 let ended = Instant::now();
-                // A copy of the state keeps everything in memory that changes later.
+                // Dropped before the waits below, because this version of the state would keep the old values
+                // of everything that changes meanwhile in memory.
                 drop(state);
                 core.proposer.propose_all(commands).await?;
                 if let Some(pause) = pause {
@@ -60,8 +65,10 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     }
 }
 
-/// Returns the pause after a decision. A decision examines whole services, and each task report makes its
-/// service due again. So after a long decision, a pause lets many reports accumulate for the next one.
+/// Returns the pause after a decision that took the time `decision`, or `None` if no pause is needed.
+///
+/// A decision examines whole services, and each report about a task makes its service due again. So after a
+/// long decision, a pause lets many reports accumulate for the next one.
 fn choose_pause(task_count: usize, decision: Duration) -> Option<Duration> {
     let is_costly = task_count >= MIN_TASKS_FOR_PAUSE && decision > LONG_DECISION;
     is_costly.then(|| (decision * PAUSE_FACTOR).min(MAX_PAUSE))
@@ -96,7 +103,9 @@ fn observe(core: &Core, orchestrator: &mut Orchestrator, change: &Change) {
         Change::Resync => orchestrator.resync(),
         Change::Batch(batch) => {
             let state = core.published.state();
-            batch.events.iter().for_each(|event| orchestrator.observe(&state, event));
+            for event in &batch.events {
+                orchestrator.observe(&state, event);
+            }
         }
     }
 }

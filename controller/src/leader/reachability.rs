@@ -14,8 +14,9 @@ use wharf_cluster::ids::ControllerId;
 /// Interval between comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Compares the controllers once a second, until this loop is cancelled at the end of the term.
 pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
-    // `reachability` gets the times since `started`.
+    // `reachability` measures time from `started`, so its clock starts at zero.
     let started = Instant::now();
     let node_timeout = core.timings.node_timeout(core.published.state().nodes().count());
     let mut reachability = Reachability::new(Duration::ZERO, node_timeout);
@@ -23,12 +24,14 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         tokio::time::sleep(INTERVAL).await;
         let redirected_agents = core.peer_statuses.redirected_agents(Instant::now());
         if redirected_agents.is_empty() {
-            // No agent tries another controller. Record that, so that the time for which another controller
-            // was better starts again.
+            // Another controller has to be better for some time without a break. No agent tries another
+            // controller now, so this call reports that no controller is better, which resets that time.
             reachability.find_better_leader(started.elapsed(), 0, &[]);
             continue;
         }
-        let (agents_here, agents_elsewhere) = sessions.compare_reachability(&redirected_agents);
+        let counts = sessions.compare_reachability(&redirected_agents);
+        let agents_here = counts.agents_here;
+        let agents_elsewhere = counts.agents_elsewhere;
         let Some(to) = reachability.find_better_leader(started.elapsed(), agents_here, &agents_elsewhere)
         else {
             continue;

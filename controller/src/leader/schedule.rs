@@ -19,6 +19,7 @@ const COLLECTION_TIME: Duration = Duration::from_millis(1);
 /// Delay after the scheduler panicked.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
+/// Runs until this controller is no longer the leader, or stops.
 pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     let mut changes = core.published.subscribe();
     let mut scheduler = Scheduler::default();
@@ -26,6 +27,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         wait_until_due(&core, &mut changes, &mut scheduler).await?;
         let state = core.published.state();
         let snapshot = state.clone();
+        // The closure may run on another thread, so it takes the scheduler and hands it back with the
+        // commands.
         let decide = move || {
             let started = Instant::now();
             let commands = scheduler.decide(&snapshot);
@@ -34,8 +37,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         };
         // `state` only tells how large the decision is, and so whether it runs on another thread.
         match offload::run_decision(&state, decide).await {
-            Some((decided, commands)) => {
-                scheduler = decided;
+            Some((returned_scheduler, commands)) => {
+                scheduler = returned_scheduler;
                 core.proposer.propose_all(commands).await?;
             }
             None => {
@@ -59,9 +62,10 @@ async fn wait_until_due(
             observe(core, scheduler, &change);
         }
         if scheduler.is_due() {
-            // A changed node makes the scheduler due as well. Then there is nothing to collect, unless a task
-            // waits for a node.
-            if core.published.state().unplaced_groups().next().is_some() {
+            // Waiting for further new tasks is only useful if a task needs a node. That is not always so,
+            // because a changed node also makes the scheduler due.
+            let has_unplaced_tasks = core.published.state().unplaced_groups().next().is_some();
+            if has_unplaced_tasks {
                 tokio::time::sleep(COLLECTION_TIME).await;
                 while let Some(change) = changes.try_next() {
                     observe(core, scheduler, &change);
@@ -79,7 +83,9 @@ fn observe(core: &Core, scheduler: &mut Scheduler, change: &Change) {
         Change::Resync => scheduler.resync(),
         Change::Batch(batch) => {
             let state = core.published.state();
-            batch.events.iter().for_each(|event| scheduler.observe(&state, event));
+            for event in &batch.events {
+                scheduler.observe(&state, event);
+            }
         }
     }
 }

@@ -1,6 +1,9 @@
-//! Distributes the key that encrypts secrets. The leader creates the key, sends it to every other controller,
-//! and records it in the cluster's state once most of the voters have it on disk. A controller that joins
-//! later gets the key from the leader, and a leader without it gets it from another controller.
+//! Distributes the key that encrypts secrets, the *vault key*. Each controller keeps it on its own disk. The
+//! replicated state contains only the key's id.
+//!
+//! The leader creates the key and sends it to every other controller. It records the id in the state once a
+//! majority of the voters has the key on disk. A controller that joins later gets the key from the leader,
+//! and a leader without the key gets it from another controller.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,6 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time for a controller to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Runs until this controller is no longer the leader, or stops.
 pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     let mut changes = core.published.subscribe_to(concerns_key);
     // Other controllers that have confirmed the key.
@@ -42,11 +46,13 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     }
 }
 
-/// Sends the key to a learner. Returns whether it may vote: it has the key, or this leader has none to give.
+/// Sends the key to a learner. Returns whether the learner may become a voter: it has the key now, or this
+/// leader has no key to send. Waits for `RETRY_INTERVAL` before it returns `false`, because the caller tries
+/// again soon.
 pub(super) async fn prepare_voter(core: &Core, term: u64, learner: ControllerId) -> bool {
     let state = core.published.state();
-    let id = state.cluster().map_or("", |info| &info.vault);
-    let Some(key) = core.vault.key().filter(|key| id.is_empty() || key.id() == id) else { return true };
+    let recorded_id = state.cluster().map_or("", |info| &info.vault);
+    let Some(key) = find_own_key(core, recorded_id) else { return true };
     let reason = match exchange_key(core, learner, Some((&key, term))).await {
         Ok(theirs) if theirs == Some(key) => return true,
         Ok(_) => "it has not accepted the key".to_owned(),
@@ -83,6 +89,7 @@ async fn distribute_key(
 ) -> Result<bool, DistributionError> {
     let state = core.published.state();
     let Some(info) = state.cluster() else { return Ok(true) };
+    // Secrets need the third feature level.
     if state.level() < Level::THIRD {
         return Ok(true);
     }
@@ -91,9 +98,13 @@ async fn distribute_key(
         tracing::warn!("no reachable controller has the key that encrypts secrets");
         return Ok(false);
     };
-    for other in list_other_controllers(core, &state).filter(|id| !holders.contains(id)).collect::<Vec<_>>() {
+    let unconfirmed: Vec<_> =
+        list_other_controllers(core, &state).filter(|id| !holders.contains(id)).collect();
+    for other in unconfirmed {
         match exchange_key(core, other, Some((&key, term))).await {
-            Ok(Some(their_key)) if their_key == key => drop(holders.insert(other)),
+            Ok(Some(their_key)) if their_key == key => {
+                holders.insert(other);
+            }
             Ok(_) => {
                 tracing::warn!(controller = %other, "a controller did not accept the key that encrypts secrets");
             }
@@ -113,20 +124,37 @@ async fn distribute_key(
     Ok(list_other_controllers(core, &state).all(|id| holders.contains(&id)))
 }
 
-/// Returns the key with the id `id`, or creates one if `id` is empty because the cluster has none yet.
+/// Returns the key on this controller's disk, unless the state records the id of a different key.
+/// `recorded_id` is empty while the state records no key.
+fn find_own_key(core: &Core, recorded_id: &str) -> Option<VaultKey> {
+    core.vault.key().filter(|key| recorded_id.is_empty() || key.id() == recorded_id)
+}
+
+/// Returns the cluster's key, from the first of these sources that applies:
+///
+/// 1. this controller's disk;
+/// 2. a newly generated key, if `recorded_id` is empty because the cluster has no key yet;
+/// 3. another controller.
+///
 /// Returns `None` if no reachable controller has the key.
-async fn obtain_key(core: &Core, term: u64, state: &State, id: &str) -> Result<Option<VaultKey>, VaultError> {
-    if let Some(key) = core.vault.key().filter(|key| id.is_empty() || key.id() == id) {
+async fn obtain_key(
+    core: &Core,
+    term: u64,
+    state: &State,
+    recorded_id: &str,
+) -> Result<Option<VaultKey>, VaultError> {
+    if let Some(key) = find_own_key(core, recorded_id) {
         return Ok(Some(key));
     }
-    if id.is_empty() {
+    if recorded_id.is_empty() {
         let key = VaultKey::generate()?;
         core.vault.save_key(key.clone(), term)?;
         return Ok(Some(key));
     }
-    let Some(key) = fetch_key(core, state, id).await else { return Ok(None) };
+    let Some(key) = fetch_key(core, state, recorded_id).await else { return Ok(None) };
     core.vault.save_key(key.clone(), term)?;
-    // Secrets that could not be decrypted were not sent to the agents.
+    // Without the key, secrets could not be decrypted and were not sent to the agents. So everything is sent
+    // again.
     if let Some(sessions) = core.extension::<Dispatcher>().current_sessions() {
         sessions.resend_all();
     }
@@ -152,8 +180,9 @@ async fn fetch_key(core: &Core, state: &State, wanted: &str) -> Option<VaultKey>
     None
 }
 
-/// Sends a controller the key with the leader's term, or requests the key that it has. Returns the key that
-/// it has afterwards. Controllers ignore a late key with an older term.
+/// Returns the key that the controller `to` has. With `key_to_send`, that controller is first asked to store
+/// this key. The number beside the key is the leader's term, which lets controllers ignore a late key from an
+/// earlier leader.
 async fn exchange_key(
     core: &Core,
     to: ControllerId,

@@ -31,7 +31,8 @@ const MAX_CALL_AGE: Duration = Duration::from_secs(5);
 /// found soon.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// Controllers that call this one, and controllers that do not answer it.
+/// Status requests that other controllers have sent to this one, and status requests of this controller that
+/// have failed. Both maps are keyed by the id of the other controller.
 #[derive(Debug, Default)]
 pub(crate) struct PeerSearch {
     calls: Mutex<BTreeMap<u64, Call>>,
@@ -43,20 +44,23 @@ pub(crate) struct PeerSearch {
 struct Call {
     /// Address that it advertises.
     address: String,
+    /// Time of the request.
     at: Instant,
-    /// Time since which it has called without a break.
+    /// Time since which the controller has called without a break of `MAX_CALL_AGE` or more.
     since: Instant,
 }
 
 /// Status requests to a controller that have failed in a row.
 #[derive(Debug)]
 struct Failure {
+    /// Time of the first of these requests.
     since: Instant,
     reason: String,
 }
 
 impl PeerSearch {
-    /// Records the status request of a controller. Older versions send no address.
+    /// Records the status request of a controller. A request without a valid address, as older versions send
+    /// it, is ignored.
     pub(crate) fn record_call(&self, id: u64, address: String, at: Instant) {
         if is_address(&address) {
             let mut calls = self.calls.lock();
@@ -92,8 +96,11 @@ impl PeerSearch {
         let failures = self.failures.lock();
         let call = calls.get(&id)?;
         let failure = failures.get(&id)?;
-        let is_lasting = call.at.duration_since(call.since.max(failure.since)) >= REPORT_DELAY;
-        (is_lasting && now.duration_since(call.at) < MAX_CALL_AGE).then(|| {
+        // Since this moment, the controller has been calling this one while requests to it have been failing.
+        let problem_since = call.since.max(failure.since);
+        let is_lasting = call.at.duration_since(problem_since) >= REPORT_DELAY;
+        let is_running = now.duration_since(call.at) < MAX_CALL_AGE;
+        (is_lasting && is_running).then(|| {
             format!(
                 "it runs, but does not answer at {} ({}): restart it with its current address in --advertise, or open the \
                  firewall",
@@ -113,6 +120,7 @@ pub(crate) async fn find_moved_controllers(monitor: PeerMonitor, join_addresses:
             continue;
         }
         let mut candidates = collect_addresses(&monitor, &join_addresses).await;
+        // The address that is already in use has just failed, so only other addresses are tried.
         candidates.retain(|(id, address)| {
             missing.contains(id) && monitor.peers.address(*id).as_ref() != Some(address)
         });
@@ -124,13 +132,16 @@ pub(crate) async fn find_moved_controllers(monitor: PeerMonitor, join_addresses:
 async fn collect_addresses(monitor: &PeerMonitor, join_addresses: &[String]) -> BTreeSet<(u64, String)> {
     let answers = join_all(join_addresses.iter().map(|address| request_status(monitor, address))).await;
     let now = Instant::now();
-    let received = monitor.statuses.latest().into_values().filter(|received| received.is_fresh(now));
-    let reports = answers.into_iter().flatten().chain(received.map(|received| received.status));
+    let recent = monitor.statuses.latest().into_values().filter(|received| received.is_fresh(now));
+    let reports = answers.into_iter().flatten().chain(recent.map(|received| received.status));
+    // A report has the addresses that its sender knows for other controllers, and the sender's own address.
     let reported =
         reports.flat_map(|report| report.peer_addresses.into_iter().chain([(report.id, report.address)]));
     reported.chain(monitor.search.list_callers(now)).filter(|(_, address)| is_address(address)).collect()
 }
 
+/// Switches to `address` for the controller `id`, if that controller answers there and advertises this
+/// address.
 async fn try_address(monitor: &PeerMonitor, id: u64, address: String) {
     let report = request_status(monitor, &address).await;
     if report.is_some_and(|report| report.id == id && report.address == address) {

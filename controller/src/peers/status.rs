@@ -44,7 +44,7 @@ const MAX_CLOCK_ERROR: Duration = Duration::from_secs(5);
 /// Latest status report of another controller.
 #[derive(Clone, Debug)]
 pub struct ReceivedStatus {
-    /// Time of the report.
+    /// Estimated time at which the other controller created the report.
     pub received_at: Instant,
     /// Contents of the report.
     pub status: Greeting,
@@ -57,7 +57,8 @@ impl ReceivedStatus {
         now.duration_since(self.received_at) < MAX_REPORT_AGE
     }
 
-    /// Returns the other controller's time at `now`. Older versions do not report their clock.
+    /// Returns the other controller's time at `now`, extrapolated from the report. Returns `None` if the
+    /// report is too old, or comes from an older version, which sends 0 for its clock.
     #[must_use]
     pub fn clock(&self, now: Instant) -> Option<Timestamp> {
         let passed = now.duration_since(self.received_at);
@@ -97,14 +98,19 @@ impl PeerStatuses {
         *self.last_leadership_transfer.lock() = Some(now);
     }
 
-    /// Returns the agents that other controllers had to redirect, by controller. Controllers that cannot take
-    /// over leadership are left out.
+    /// Returns the agents that other controllers had to redirect, by the id of the controller. A controller
+    /// is left out if it has redirected no agents, or should not take over leadership:
+    ///
+    /// * its report is stale;
+    /// * it has recently given up leadership because too few agents reached it (`has_yielded`);
+    /// * its disk is almost full (`short_of_space`).
     #[must_use]
     pub fn redirected_agents(&self, now: Instant) -> BTreeMap<u64, Vec<NodeId>> {
         let statuses = self.statuses.lock();
         let can_lead = |received: &ReceivedStatus| {
             received.is_fresh(now) && !received.status.has_yielded && received.status.short_of_space.is_none()
         };
+        // `visitors` is the report's name for the redirected agents.
         let others = statuses
             .iter()
             .filter(|(_, received)| can_lead(received) && !received.status.visitors.is_empty());
@@ -124,16 +130,13 @@ impl PeerStatuses {
         if voter_statuses.len() < others.count().div_ceil(2) {
             return None;
         }
-        find_median_clock(
-            voter_statuses
-                .into_iter()
-                .filter_map(|received| received.clock(now))
-                .chain([own_clock])
-                .collect(),
-        )
+        let other_clocks = voter_statuses.into_iter().filter_map(|received| received.clock(now));
+        find_median_clock(other_clocks.chain([own_clock]).collect())
     }
 
-    /// Returns this controller's report. `clock` is its current time.
+    /// Returns most fields of this controller's report; `api/raft.rs` adds the others, such as the id.
+    /// `clock` is this controller's current time. Also forgets agents that have not been redirected for
+    /// `AGENT_RETRY_INTERVAL`, because they no longer try this controller.
     #[must_use]
     pub fn own_status(&self, clock: Timestamp, status: &RaftStatus, now: Instant) -> Greeting {
         let mut redirects = self.redirects.lock();
@@ -157,6 +160,7 @@ impl PeerStatuses {
 /// small.
 #[must_use]
 pub fn describe_clock_error(clock: Timestamp, time: Timestamp) -> Option<String> {
+    // Timestamps are in milliseconds. The difference is rounded down to whole seconds.
     let difference = Duration::from_secs(clock.0.abs_diff(time.0) / 1000);
     let relation = if clock > time { "ahead of" } else { "behind" };
     (difference > MAX_CLOCK_ERROR)
@@ -198,9 +202,9 @@ fn describe_own_clock_error(monitor: &PeerMonitor) -> Option<String> {
 pub(crate) fn list_other_controllers(monitor: &PeerMonitor) -> BTreeSet<u64> {
     let state = monitor.published.state();
     let members = state.controllers().map(|controller| controller.id.0);
-    // After a controller has joined, its own state and the states of the others may still be behind, and not
-    // contain all members. Connected peers whose id this state has never assigned are such members. Other
-    // connected peers are already included, or were removed.
+    // This controller's state may be behind, and lack a controller that has just joined. A connected peer
+    // whose id this state has not assigned yet is such a controller. A peer whose id was assigned is either
+    // in `members`, or was removed.
     let new_members = monitor.peers.infos().into_keys().filter(|id| !state.has_assigned_id(*id));
     members.chain(new_members).filter(|id| *id != monitor.own_id.0).collect()
 }
@@ -217,7 +221,8 @@ async fn request_status(monitor: &PeerMonitor, id: u64) {
         Ok(Err(rejection)) => {
             tracing::debug!(controller = %ControllerId(id), reason = rejection.message(), "a controller rejected a status request");
             monitor.search.record_failure(id, describe_error(&rejection), requested_at);
-            // A leader cannot have been removed.
+            // The rejection may say that this controller was removed. A leader ignores that, because it
+            // cannot have been removed.
             if !monitor.leadership.borrow().leading {
                 monitor.peers.check_removal(&rejection);
             }

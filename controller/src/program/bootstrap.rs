@@ -1,8 +1,11 @@
 //! Creates a cluster: its certificate authority, join tokens, first controller and first admin.
 //!
-//! The certificate authority and the join tokens are generated first. They are written to the file `founding`
-//! as the cluster's first command. After a crash, the next start continues from that file, until the command
-//! is committed.
+//! 1. `create_init_command` generates the certificate authority and the join tokens, and writes them to the
+//!    file `founding` as the cluster's first Raft command.
+//! 2. `prepare_data_dir` creates the certificates, keys and the Raft log from that command.
+//! 3. `commit_init_command` commits the command once Raft runs, and deletes the file.
+//!
+//! After a crash, the next start finds the file and repeats the steps 2 and 3, which are idempotent.
 
 use std::{
     path::{Path, PathBuf},
@@ -57,6 +60,7 @@ pub fn create_init_command(data_dir: &DataDir) -> Result<()> {
         ca_key: authority.key_pem(),
         tokens,
     };
+    // No client has sent this command, so it has neither a request id nor an audit entry.
     let envelope = Envelope { at: clock::now(), request: None, command, audit: None };
     Ok(data_dir.init_command_file().write(&encode_command(&envelope))?)
 }
@@ -75,8 +79,10 @@ pub fn load_init_command(data_dir: &DataDir) -> Result<Option<Command>> {
 }
 
 /// Creates the missing parts of the data directory: the first controller's certificate, the key that encrypts
-/// secrets, the admin's contexts (in the files `contexts`) and the log. `command` is the cluster's first
-/// command.
+/// secrets, the admin's context and the Raft log. `command` is the cluster's first command.
+///
+/// A context is a file with the address and the credentials with which a client connects. It is written to
+/// each path in `contexts` that does not exist yet.
 ///
 /// # Errors
 /// When a part cannot be created or saved.
@@ -103,7 +109,7 @@ pub fn prepare_data_dir(
             tracing::info!(path = %path.display(), "wrote the first admin's context");
         }
     }
-    // An empty log belongs to no controller yet.
+    // A log without a controller id is empty. It is initialized with this controller as the only voter.
     if store.id()?.is_none() {
         raft::bootstrap(store, FIRST_CONTROLLER.0, settings.advertise.as_bytes())?;
     }
@@ -129,6 +135,7 @@ pub(crate) async fn commit_init_command(
     let failed = "the cluster's first command failed";
     match tokio::time::timeout(ELECTION_TIMEOUT, leadership.wait_for(|current| current.leading)).await {
         Ok(Ok(_)) => {}
+        // The sender of `leadership` was dropped, so Raft has stopped.
         Ok(Err(_)) => return Err(WriteError::Raft(ProposeError::Stopped)).context(failed),
         Err(_) => bail!("the first controller did not become leader within {} s", ELECTION_TIMEOUT.as_secs()),
     }

@@ -196,6 +196,14 @@ struct TimingArgs {
     certificate_lifetime: Duration,
 }
 
+/// Options of `--recover`.
+pub(crate) struct RecoverOptions {
+    /// Data directory of the stopped controller.
+    pub(crate) data_dir: PathBuf,
+    /// Whether `--yes` was given.
+    pub(crate) skip_confirmation: bool,
+}
+
 fn parse_duration(text: &str) -> anyhow::Result<Duration> {
     let time = humantime::parse_duration(text)
         .map_err(|error| anyhow!("{error}: expected a duration such as 500ms, 1s or 90d"))?;
@@ -209,22 +217,26 @@ impl Cli {
         if let Some(Command::Inspect(options)) = &self.command { Some(options) } else { None }
     }
 
-    /// Returns whether the console has started this process as its parser.
+    /// Returns whether this process was started only to parse a Compose file for the web console. Such files
+    /// are parsed in a child process, whose memory is limited.
     #[must_use]
     pub fn is_parser(&self) -> bool {
         matches!(self.command, Some(Command::Parse))
     }
 
-    /// Returns whether a source has started this process as its parser.
+    /// Returns whether this process was started only to parse the files of a commit. The commit belongs to a
+    /// *source*, which is a Git repository from which the leader deploys a stack.
     #[must_use]
     pub fn is_source_parser(&self) -> bool {
         matches!(self.command, Some(Command::ParseCommit))
     }
 
-    /// Returns the data directory to recover and whether `--yes` was given, or `None` without `--recover`.
+    /// Returns the options of `--recover`, if it was given.
     #[must_use]
-    pub fn recover_options(&self) -> Option<(PathBuf, bool)> {
-        self.start.recover.then(|| (self.data_dir.clone(), self.start.yes))
+    pub(crate) fn recover_options(&self) -> Option<RecoverOptions> {
+        self.start
+            .recover
+            .then(|| RecoverOptions { data_dir: self.data_dir.clone(), skip_confirmation: self.start.yes })
     }
 
     /// Converts the command line and the environment to settings for starting a controller.
@@ -242,9 +254,10 @@ impl Cli {
         if !is_address(&advertise) || !advertise.is_ascii() {
             bail!("--advertise {advertise}: expected HOST:PORT");
         }
-        let choose_address = |given: Option<SocketAddr>, port| {
-            Some(given.unwrap_or(SocketAddr::new(self.listen.ip(), port)))
-                .filter(|address| address.port() != 0)
+        // Returns the address of an optional port, or `None` if the user has disabled it with the port 0.
+        let choose_address = |given: Option<SocketAddr>, default_port| {
+            let address = given.unwrap_or(SocketAddr::new(self.listen.ip(), default_port));
+            (address.port() != 0).then_some(address)
         };
         let start = self.start.into_start_mode(&self.data_dir)?;
         Ok(Settings {
@@ -258,6 +271,7 @@ impl Cli {
             start,
             timings: Timings {
                 heartbeat: self.timings.heartbeat,
+                // `--missed-heartbeats` sets both limits. Only their defaults differ.
                 missed_heartbeats: self
                     .timings
                     .missed_heartbeats
@@ -275,8 +289,14 @@ impl Cli {
 }
 
 impl StartArgs {
+    /// Decides how an empty data directory is initialized:
+    ///
+    /// * `--restore` or `--bootstrap`: as a new cluster;
+    /// * `--join` with a token: by joining a cluster;
+    /// * otherwise not at all (`Existing`), so the directory must have data already.
     fn into_start_mode(self, data_dir: &Path) -> anyhow::Result<StartMode> {
         if self.bootstrap || self.restore.is_some() {
+            // Paths for the admin's context, which is a file with the address and credentials for a client.
             let mut contexts = vec![self.admin_context.unwrap_or_else(|| data_dir.join("admin.json"))];
             if self.default_context {
                 contexts.push(default_context_path()?);
@@ -328,14 +348,17 @@ fn host_name() -> String {
     if name.is_empty() { "localhost".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the collector that the environment names. Its variables may be meant for other programs, so they
-/// must not stop the controller.
+/// Returns the exporter of OpenTelemetry traces that the environment variables configure, if any. These
+/// variables may be meant for other programs, so an invalid value is only logged and does not stop the
+/// controller.
 fn read_exporter() -> Option<std::sync::Arc<wharf_traces::Exporter>> {
-    let exporter = wharf_traces::Exporter::from_environment("wharf-controller");
-    exporter
-        .inspect_err(|reason| tracing::error!(reason = format!("{reason:#}"), "sending no traces"))
-        .ok()?
-        .map(Into::into)
+    match wharf_traces::Exporter::from_environment("wharf-controller") {
+        Ok(exporter) => exporter.map(Into::into),
+        Err(reason) => {
+            tracing::error!(reason = format!("{reason:#}"), "sending no traces");
+            None
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Entry point of `wharf-controller`.
+//! Entry point of `wharf-controller`: parses the command line, sets up logging and the tokio runtime, and
+//! then runs the controller or one of the commands for a stopped controller.
 
 use std::{
     io::{BufWriter, IsTerminal, stderr, stdout},
@@ -22,12 +23,14 @@ use wharf_proto::display::format_error;
 
 /// Runs the program with the arguments of the process. `version` is the text for `--version`.
 ///
-/// This function is in the library, because the body of an `async fn` is compiled in the crate that polls it.
+/// This function is in the library and not in `main.rs`, because the body of an `async fn` is compiled in the
+/// crate that polls it. The binary would otherwise compile much of the controller again.
 #[must_use]
 pub fn run_program(version: &'static str) -> ExitCode {
     let matches = Cli::command().version(version).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // Only the supervisor of a running controller acts on the exit code.
+    // The specific exit codes are meant for the supervisor of a running controller, such as systemd.
+    // `inspect` and `--recover` are run by hand, so they fail with 1.
     let is_offline = cli.inspect_options().is_some() || cli.recover_options().is_some();
     let Err(error) = execute(cli) else { return ExitCode::SUCCESS };
     eprintln!("Error: {}", format_error(error.as_ref()));
@@ -35,6 +38,7 @@ pub fn run_program(version: &'static str) -> ExitCode {
 }
 
 fn execute(cli: Cli) -> anyhow::Result<()> {
+    // The controller starts its own program again to parse users' files in a process with limited memory.
     if cli.is_parser() {
         return Ok(wharf_console::run_parser()?);
     }
@@ -44,8 +48,8 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(stderr).init();
-    // Two threads are enough: the replica and its disk have their own, and expensive decisions run in the
-    // blocking pool.
+    // Two threads are enough: Raft and its disk writer have threads of their own, and expensive decisions run
+    // in the blocking pool.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .max_blocking_threads(16)
@@ -55,8 +59,8 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
     if let Some(options) = cli.inspect_options() {
         return inspect::run(options, &mut BufWriter::new(stdout().lock()));
     }
-    if let Some((data_dir, skip_confirmation)) = cli.recover_options() {
-        return runtime.block_on(recover::run(&data_dir, skip_confirmation, &mut stdout()));
+    if let Some(options) = cli.recover_options() {
+        return runtime.block_on(recover::run(&options.data_dir, options.skip_confirmation, &mut stdout()));
     }
     let settings = cli.into_settings()?;
     runtime.block_on(async {

@@ -19,14 +19,15 @@ pub(crate) async fn join_cluster(
     addresses: &[String],
     token: &JoinToken,
 ) -> Result<Credentials> {
-    // If this start is interrupted, the marker shows the next one that the log was not lost, but never
-    // created.
+    // A certificate without a log normally means that the log was lost, and the next start would refuse to
+    // run (`start.rs`). If this start is interrupted before `create_log`, this marker file tells the next
+    // start that the log has never existed, and may be created.
     data_dir.join_marker().write(b"")?;
     let details = JoinDetails {
         role: Role::Controller,
         name: settings.name.clone(),
         advertise_address: settings.advertise.clone(),
-        // Only registries have further names, and only agents a description.
+        // Only registries have further host names, and only agents describe their machine.
         names: Vec::new(),
         description: None,
         level: u32::from(settings.max_feature_level.0),

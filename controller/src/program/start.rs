@@ -1,4 +1,8 @@
 //! Starts and stops a controller.
+//!
+//! A start opens the data directory and initializes it if necessary. It then starts the *replica*, which is
+//! this controller's copy of the Raft log and of the state, then the servers, and then the background loops.
+//! A stop ends the replica last.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -46,7 +50,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const CANNOT_CREATE: &str = "cannot create the cluster";
 const CANNOT_JOIN: &str = "cannot join the cluster";
 
-/// Reasons why a controller cannot start or stops by itself, as far as callers tell them apart from others.
+/// The errors of a controller that callers need to recognize. All other errors are plain `anyhow` errors.
 #[derive(Debug, Error)]
 pub enum ControllerError {
     /// The port at this address cannot be opened.
@@ -65,7 +69,10 @@ pub enum ControllerError {
 /// from other errors (1).
 #[must_use]
 pub fn find_exit_code(error: &anyhow::Error) -> u8 {
-    match error.downcast_ref::<LogError>().or_else(|| error.downcast_ref::<RaftFailure>()?.store_error()) {
+    // The log's error is returned directly during the start, and inside a `RaftFailure` once Raft runs.
+    let log_error =
+        error.downcast_ref::<LogError>().or_else(|| error.downcast_ref::<RaftFailure>()?.store_error());
+    match log_error {
         Some(error) if error.is_disk_error() => 74,
         Some(LogError::Corrupted(_)) => 65,
         _ => 1,
@@ -112,7 +119,7 @@ impl Controller {
         let address = listener.local_addr().map_err(listen_error)?;
         let log = data_dir.log();
         let store = tokio::task::spawn_blocking(move || LogStore::open(log)).await??;
-        let (credentials, init_command) = load_credentials(&settings, &data_dir, &store).await?;
+        let PreparedData { credentials, init_command } = prepare_data(&settings, &data_dir, &store).await?;
         let id = get_controller_id(&credentials).context(CANNOT_JOIN)?;
         let credentials = CredentialsCell::new(credentials);
         let vault = Vault::open(&data_dir).context("cannot read the key that encrypts secrets")?;
@@ -195,7 +202,8 @@ impl Controller {
                 Err(error) => Err(error).context("an internal task failed"),
             },
         };
-        // The replica's own error is more specific than the one in `ended`.
+        // If the replica has failed, `stop` returns its error. That takes precedence, because it is more
+        // specific than the error in `ended`.
         self.stop().await?;
         ended
     }
@@ -205,12 +213,14 @@ impl Controller {
     /// # Errors
     /// When the replica failed.
     pub async fn stop(self) -> Result<()> {
-        // First, because Raft drops proposals during a transfer of leadership.
+        // The queued audit entries are committed first, because Raft drops proposals during a transfer of
+        // leadership.
         audit::commit_before_stop(&self.core).await;
         self.transfer_leadership().await;
         self.stop_without_transfer().await
     }
 
+    /// If this controller leads, transfers leadership to the responding voter that has the most of the log.
     async fn transfer_leadership(&self) {
         let status = self.core.raft.status().borrow().clone();
         let voters = status.peers.iter().filter(|(id, peer)| peer.active && status.voters.contains(id));
@@ -235,13 +245,14 @@ impl Controller {
         core.stopping.cancel();
         if !server.is_finished() && tokio::time::timeout(CLOSE_TIMEOUT, &mut server).await.is_err() {
             server.abort();
-            // The port is free only after the end of the task. This fails, because the task was aborted.
+            // Waits for the end of the tokio task, which frees the port. The result only says that it was
+            // aborted.
             let _ = server.await;
         }
         for task in background_tasks {
             task.abort();
-            // A task ends only when it next waits. Until then, it could still write files that the next start
-            // has replaced.
+            // An aborted tokio task runs on until its next `await`. Wait for that, or it could still
+            // overwrite files that the next start has replaced.
             let _ = task.await;
         }
         // Last, because open calls need the replica to finish their writes.
@@ -250,31 +261,31 @@ impl Controller {
     }
 }
 
-/// Initializes the data directory if necessary. Returns this controller's credentials, and the first command
-/// to commit if it creates a cluster.
+/// Result of `prepare_data`.
+struct PreparedData {
+    /// Certificate and key of this controller.
+    credentials: Credentials,
+    /// First Raft command of a cluster that this controller is creating. The caller has to commit it.
+    init_command: Option<Command>,
+}
+
+/// Initializes the data directory if necessary, and loads this controller's credentials. The cases are:
 ///
-/// An empty directory is initialized as `settings` say. If an earlier start was interrupted while it restored
-/// a backup, created a cluster or joined one, that is completed. All other data is used as it is.
-async fn load_credentials(
-    settings: &Settings,
-    data_dir: &DataDir,
-    store: &LogStore,
-) -> Result<(Credentials, Option<Command>)> {
-    let incomplete_error = |present: &str, missing: &str| {
-        anyhow!(
-            "the data directory {} has {present} but no {missing}, so it is damaged; remove this controller from the \
-             cluster (wharf controller rm), move the directory away and join again (or restore a backup if it is the \
-             only one)",
-            data_dir.path().display()
-        )
-    };
+/// 1. A backup is to be restored, or its restore was interrupted: restores it.
+/// 2. The directory is empty: joins a cluster, or saves the first command of a new cluster and continues with
+///    3.
+/// 3. The directory has a first command, from step 2 or from an interrupted start: creates the other files
+///    from it.
+/// 4. Otherwise, the controller is already a member of a cluster: uses the existing data.
+async fn prepare_data(settings: &Settings, data_dir: &DataDir, store: &LogStore) -> Result<PreparedData> {
     if let Some(credentials) = restore::restore(settings, data_dir, store)? {
-        return Ok((credentials, None));
+        return Ok(PreparedData { credentials, init_command: None });
     }
-    let credentials = data_dir.identity().load()?;
-    let log_owner = store.id()?;
+    let saved_credentials = data_dir.identity().load()?;
+    let has_log = store.id()?.is_some();
     let load_init_command = || bootstrap::load_init_command(data_dir).context(CANNOT_CREATE);
-    if credentials.is_none() && log_owner.is_none() && load_init_command()?.is_none() {
+    let is_empty = saved_credentials.is_none() && !has_log && load_init_command()?.is_none();
+    if is_empty {
         match &settings.start {
             // In the mode `Restore`, an empty directory was already initialized above.
             StartMode::Existing { .. } | StartMode::Restore { .. } => bail!(
@@ -287,35 +298,58 @@ async fn load_credentials(
                 let credentials =
                     join::join_cluster(settings, data_dir, addresses, token).await.context(CANNOT_JOIN)?;
                 join::create_log(data_dir, store, &credentials).context(CANNOT_JOIN)?;
-                return Ok((credentials, None));
+                return Ok(PreparedData { credentials, init_command: None });
             }
         }
     }
     if let Some(command) = load_init_command()? {
-        // Files for the context of the first admin. An interrupted start may be completed without
-        // `--bootstrap`.
-        let contexts = match &settings.start {
-            StartMode::Bootstrap { contexts } => contexts.clone(),
-            StartMode::Join { .. } | StartMode::Restore { .. } | StartMode::Existing { .. } => {
-                vec![data_dir.admin_context()]
-            }
-        };
-        bootstrap::prepare_data_dir(settings, data_dir, store, &command, &contexts).context(CANNOT_CREATE)?;
-        let created = data_dir.identity().load()?.ok_or_else(|| incomplete_error("a log", "identity"))?;
-        return Ok((created, Some(command)));
+        let credentials = prepare_new_cluster(settings, data_dir, store, &command)?;
+        return Ok(PreparedData { credentials, init_command: Some(command) });
     }
-    match (credentials, log_owner) {
-        (Some(credentials), Some(_)) => Ok((credentials, None)),
+    let Some(credentials) = saved_credentials else {
+        return Err(incomplete_error(data_dir, "a log", "identity"));
+    };
+    if !has_log {
         // The marker file shows that an earlier start was interrupted after it had joined the cluster, before
         // it created the log. Without the marker file, the log was lost. It must not be replaced then,
         // because an empty log under the same id would break Raft's guarantees.
-        (Some(credentials), None) if data_dir.join_marker().read()?.is_some() => {
-            join::create_log(data_dir, store, &credentials).context(CANNOT_JOIN)?;
-            Ok((credentials, None))
+        let was_join_interrupted = data_dir.join_marker().read()?.is_some();
+        if !was_join_interrupted {
+            return Err(incomplete_error(data_dir, "an identity", "log"));
         }
-        (Some(_), None) => Err(incomplete_error("an identity", "log")),
-        (None, _) => Err(incomplete_error("a log", "identity")),
+        join::create_log(data_dir, store, &credentials).context(CANNOT_JOIN)?;
     }
+    Ok(PreparedData { credentials, init_command: None })
+}
+
+/// Creates the files of a new cluster from its first command. Returns the credentials of its first
+/// controller.
+fn prepare_new_cluster(
+    settings: &Settings,
+    data_dir: &DataDir,
+    store: &LogStore,
+    init_command: &Command,
+) -> Result<Credentials> {
+    // Paths for the first admin's context, which is a file with the address and credentials for a client. A
+    // start without `--bootstrap` also completes an interrupted creation, and uses the default path.
+    let contexts = match &settings.start {
+        StartMode::Bootstrap { contexts } => contexts.clone(),
+        StartMode::Join { .. } | StartMode::Restore { .. } | StartMode::Existing { .. } => {
+            vec![data_dir.admin_context()]
+        }
+    };
+    bootstrap::prepare_data_dir(settings, data_dir, store, init_command, &contexts).context(CANNOT_CREATE)?;
+    data_dir.identity().load()?.ok_or_else(|| incomplete_error(data_dir, "a log", "identity"))
+}
+
+/// Returns the error for a data directory that has only one of the log and the identity.
+fn incomplete_error(data_dir: &DataDir, present: &str, missing: &str) -> anyhow::Error {
+    anyhow!(
+        "the data directory {} has {present} but no {missing}, so it is damaged; remove this controller from the \
+         cluster (wharf controller rm), move the directory away and join again (or restore a backup if it is the \
+         only one)",
+        data_dir.path().display()
+    )
 }
 
 /// Starts the replica, and creates the state that the parts of the controller share.
@@ -371,7 +405,8 @@ async fn wait_for_failure(core: &Core) -> anyhow::Error {
             if let Some(reason) = &current.failed {
                 return anyhow!("the replica stopped: {reason}");
             }
-            // A new member that is still reading the log has not reached its own addition yet.
+            // A new controller also looks removed while it replays the log up to the entry that adds it. So a
+            // removal counts only after this controller was seen as a member.
             if was_member && current.is_removed() {
                 return ControllerError::Removed.into();
             }

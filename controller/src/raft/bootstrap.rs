@@ -5,10 +5,11 @@ use protobuf_for_raft::Message as _;
 
 use super::storage::{Batch, Store, StoreError, encode_entry};
 
-/// Initializes an empty store as the log of a new cluster with `id` as its only member. The state machine
-/// receives `context` with that member.
+/// Initializes an empty store as the log of a new cluster with `id` as its only member. `context` is opaque
+/// data about that member, such as its address, which the state machine receives when the member is added.
 ///
-/// The member is added by the log's first entry, so that members that join later receive it like any other.
+/// The member is added by the log's first entry, so that members that join later receive it like any other
+/// entry.
 ///
 /// # Errors
 /// When the store already belongs to a replica, or cannot be written.

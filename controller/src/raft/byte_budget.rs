@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Byte budget. Clones share it.
+/// Number of bytes that a queue may hold. Each queued item holds a reservation. Clones share the budget.
 #[derive(Debug, Clone)]
 pub(crate) struct ByteBudget {
     reserved: Arc<AtomicUsize>,
@@ -26,8 +26,11 @@ impl ByteBudget {
     /// large item can still be queued.
     pub(crate) fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let bytes = bytes.min(self.limit);
-        let fits = |reserved: usize| Some(reserved + bytes).filter(|sum| *sum <= self.limit);
-        self.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;
+        let add_if_it_fits = |reserved: usize| {
+            let sum = reserved + bytes;
+            (sum <= self.limit).then_some(sum)
+        };
+        self.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_if_it_fits).ok()?;
         Some(Reservation { reserved: self.reserved.clone(), bytes })
     }
 }

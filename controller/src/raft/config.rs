@@ -58,7 +58,7 @@ pub struct RaftConfig {
 
 impl RaftConfig {
     /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader, or at once
-    /// when its process has ended.
+    /// when the leader's process has ended.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self {
@@ -86,6 +86,7 @@ impl RaftConfig {
         }
     }
 
+    /// Converts this to the configuration of raft-rs. `applied` is the index of the last applied entry.
     pub(super) fn to_raft_rs(&self, applied: u64) -> ::raft::Config {
         ::raft::Config {
             id: self.id,
@@ -99,8 +100,8 @@ impl RaftConfig {
             check_quorum: true,
             pre_vote: true,
             read_only_option: ::raft::ReadOnlyOption::Safe,
-            // `batch_append` would merge the whole backlog of a slow follower into one message, regardless of
-            // `max_size_per_msg`.
+            // Off, because `batch_append` would merge the whole backlog of a slow follower into one message,
+            // regardless of `max_size_per_msg`.
             batch_append: false,
             // Sending each commit to all members would cost as much as the entry itself. Members learn the
             // commit index from the next entries, a heartbeat, or

@@ -1,5 +1,10 @@
-//! Streams that agents open when the controller requests them. The request is sent in the agent's session,
-//! because controllers never connect to agents.
+//! Additional streams between the leader and an agent, for example for a build or for `docker exec`.
+//!
+//! Controllers never connect to agents, so the agent has to open the stream:
+//!
+//! 1. `open_stream` sends a request with a random id in the agent's session, and waits.
+//! 2. The agent opens a stream to the leader and names this id.
+//! 3. `accept_stream` hands the stream to the waiting `open_stream`.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -52,10 +57,12 @@ struct PendingRequest {
     sender: oneshot::Sender<AgentStream>,
 }
 
-/// Requested streams that are not open yet.
+/// State of the requested streams.
 #[derive(Default)]
 pub(super) struct Streams {
+    /// Requests whose stream is not open yet, by the id of the stream.
     pending: Mutex<HashMap<String, PendingRequest>>,
+    /// Images that agents may push while they handle a request.
     pub(super) pushes: CurrentPushes,
 }
 
@@ -68,14 +75,15 @@ impl Sessions {
         let stream_id = random_id()?;
         let (sender, receiver) = oneshot::channel();
         self.streams.pending.lock().insert(stream_id.clone(), PendingRequest { node, sender });
-        // Exists before the agent gets the request, so that registries accept its first push.
-        let push_permission = find_pushes(&what).map(|request| self.streams.pushes.permit(node, request));
+        // Some requests, such as a build, make the agent push images. The permission is granted before the
+        // request is sent, so that registries already accept the agent's first push.
+        let push_permission = find_pushes(&what).map(|images| self.streams.pushes.permit(node, images));
         let remove_on_drop = RemoveOnDrop { streams: &self.streams, stream_id: &stream_id };
-        let mut stream = OpenStream { stream_id: stream_id.clone(), what: Some(what), logins: Vec::new() };
+        let mut request = OpenStream { stream_id: stream_id.clone(), what: Some(what), logins: Vec::new() };
         let requested = self.with_dispatcher(|dispatcher, state, _| {
             // Credentials for registries, if the agent needs them to handle the request.
-            stream.logins = select_stream_logins(state, &stream);
-            dispatcher.request_stream(node, stream)
+            request.logins = select_stream_logins(state, &request);
+            dispatcher.request_stream(node, request)
         });
         let session_key = requested.map_err(|error| match error {
             StreamRequestError::NoSession => OpenStreamError::NoSession,
@@ -87,8 +95,8 @@ impl Sessions {
             _ = session.wait_for_end() => return Err(OpenStreamError::NoSession),
         };
         drop(remove_on_drop);
-        let opened = opened.ok().and_then(Result::ok).ok_or(OpenStreamError::NoResponse)?;
-        Ok(AgentStream { push_permission, ..opened })
+        let Ok(Ok(stream)) = opened else { return Err(OpenStreamError::NoResponse) };
+        Ok(AgentStream { push_permission, ..stream })
     }
 
     /// Passes a stream that an agent has opened to the caller of [`Sessions::open_stream`].
@@ -107,7 +115,7 @@ impl Sessions {
     }
 }
 
-/// Removes a request when its caller stops waiting: the stream is open, or the caller was cancelled.
+/// Removes a request from `pending` when `open_stream` returns or is cancelled.
 struct RemoveOnDrop<'a> {
     streams: &'a Streams,
     stream_id: &'a str,

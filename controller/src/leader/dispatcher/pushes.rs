@@ -1,4 +1,5 @@
-//! Images that nodes push now because of users' requests. Registries let nodes push nothing else.
+//! Tracks which images each node may currently push. A node may push an image only while it handles a user's
+//! request for that image, such as a build. Registries let nodes push nothing else.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -45,7 +46,7 @@ impl Drop for PushPermission {
 }
 
 impl Sessions {
-    /// Returns what each node pushes now.
+    /// Returns for each node the images that it may currently push.
     #[must_use]
     pub fn list_pushes(&self) -> HashMap<NodeId, Vec<PushRequest>> {
         let mut by_node: HashMap<NodeId, Vec<PushRequest>> = HashMap::new();

@@ -1,5 +1,12 @@
 //! Serves the stream of a session, in both directions: a node's agent reports to the leader, and receives the
 //! tasks, secrets and settings for its node.
+//!
+//! The dispatcher's state, which `with_dispatcher` locks, decides what is sent. It has two kinds of messages:
+//!
+//! * *Answers* are the welcome, heartbeat settings and acknowledgements. They are cheap, and the agent ends
+//!   its session if they are late. So they are sent at once.
+//! * All other messages, such as assignments, can be expensive to build. So a session builds them only while
+//!   it holds a permit of the semaphore `build_permits`.
 
 use std::{pin::pin, time::Duration};
 
@@ -49,13 +56,15 @@ impl Sessions {
         inbound: Streaming<AgentMessage>,
         outgoing: mpsc::Sender<Result<ControllerMessage, Status>>,
     ) -> Result<(), Status> {
+        // `Undecided` means that the node has a session of another process, which may still be alive. The
+        // attempt is repeated until the dispatcher knows.
         let opened = loop {
-            let opened: Result<_, SessionRefusal> = self.with_dispatcher(|dispatcher, state, now| {
+            let attempt: Result<_, SessionRefusal> = self.with_dispatcher(|dispatcher, state, now| {
                 let key = dispatcher.open_session(node, hello.clone(), state, now)?;
                 Ok((key, self.add_session(key, connection.clone())))
             });
-            if !matches!(opened, Err(SessionRefusal::Undecided)) {
-                break opened;
+            if !matches!(attempt, Err(SessionRefusal::Undecided)) {
+                break attempt;
             }
             tokio::select! {
                 () = tokio::time::sleep(OPEN_RETRY_INTERVAL) => {}
@@ -64,18 +73,11 @@ impl Sessions {
         };
         let (key, session) = match opened {
             Ok(opened) => opened,
-            // "This node was removed" is only sent if the latest state confirms it. This controller may have
-            // been replaced as the leader without noticing. Without the latest state, the agent has to try
-            // another controller.
-            Err(refusal) if refusal.needs_confirmation() => {
-                let confirmed = self.core.read_latest().await.ok();
-                let refusal = refusal.confirm(confirmed.as_ref().map(|view| &*view.state));
-                return convert_refusal(&refusal).map_err(|status| self.mark_removal(node, status));
-            }
-            Err(refusal) => return convert_refusal(&refusal),
+            Err(refusal) => return self.refuse_session(node, refusal).await,
         };
         let result = tokio::select! {
             reason = session.wait_for_end() => match reason {
+                // This controller is no longer the leader.
                 EndReason::Deposed => Ok(()),
                 EndReason::Removed => {
                     convert_refusal(&SessionRefusal::Removed(node)).map_err(|status| self.mark_removal(node, status))
@@ -90,7 +92,23 @@ impl Sessions {
         result
     }
 
-    /// Tells an agent to stop serving, if the state records the removal of its node.
+    /// Returns how the stream of an agent ends whose session could not be opened.
+    async fn refuse_session(&self, node: NodeId, refusal: SessionRefusal) -> Result<(), Status> {
+        if !refusal.needs_confirmation() {
+            return convert_refusal(&refusal);
+        }
+        // The refusal says that the node was removed. But this controller may have been replaced as the
+        // leader without noticing, and the node may have joined since. So the latest committed state has to
+        // confirm the removal. If that state cannot be read or contains the node, `confirm` returns
+        // `Deposed`, and the agent tries another controller.
+        let latest = self.core.read_latest().await.ok();
+        let refusal = refusal.confirm(latest.as_ref().map(|view| &*view.state));
+        convert_refusal(&refusal).map_err(|status| self.mark_removal(node, status))
+    }
+
+    /// Adds a header to `refusal` that tells the agent to stop serving, if the state records the removal of
+    /// its node. Without such a record, `refusal` is returned unchanged: the node may be missing only because
+    /// the cluster was restored from an older backup.
     fn mark_removal(&self, node: NodeId, mut refusal: Status) -> Status {
         if let Some(removed) = self.core.published.state().find_removed_node(node) {
             for feature in self.features {
@@ -117,19 +135,21 @@ impl Sessions {
             if matches!(message, Message::Reports(_)) {
                 self.wait_for_capacity(key).await;
             }
-            let remaining = self
+            // Each feature of the controller may consume the message. The dispatcher handles it if no feature
+            // does.
+            let unconsumed = self
                 .features
                 .iter()
                 .try_fold(message, |message, feature| feature.intercept_message(self, key, message));
-            if let Some(message) = remaining {
+            if let Some(message) = unconsumed {
                 self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
             }
         }
         Ok(())
     }
 
-    /// Backpressure: waits until the queue takes more reports. The agent counts as alive meanwhile, because
-    /// it is this controller that is slow.
+    /// Backpressure: waits until the dispatcher's queue accepts more task reports. The agent's heartbeats are
+    /// not read meanwhile, so it is marked as alive here: the delay is this controller's fault.
     async fn wait_for_capacity(&self, key: SessionKey) {
         loop {
             // Enabled before the check, so that no notification in between is missed.
@@ -154,13 +174,16 @@ impl Sessions {
         session: &SessionSignals,
         outgoing: &Outgoing,
     ) -> Result<(), Disconnected> {
+        // The load query lists the autoscaled services whose load the agent has to report.
         let mut load_query = self.watch_load_query();
         loop {
-            if self.send_answers(key, outgoing).await? {
+            let has_other_messages = self.send_answers(key, outgoing).await?;
+            if has_other_messages {
                 let permit = self.wait_for_permit(key, session, outgoing).await?;
                 let messages =
                     self.with_dispatcher(|dispatcher, state, _| dispatcher.take_messages(key, state));
-                // An agent that reads slowly must not keep the permit.
+                // Released before sending, so that an agent that reads slowly does not hold up other
+                // sessions.
                 drop(permit);
                 self.send(messages, outgoing).await?;
             }
@@ -175,7 +198,7 @@ impl Sessions {
         }
     }
 
-    /// Sends the messages that need no permit. Returns whether other messages are waiting.
+    /// Sends the answers, which need no permit. Returns whether other messages are waiting.
     async fn send_answers(&self, key: SessionKey, outgoing: &Outgoing) -> Result<bool, Disconnected> {
         let (answers, has_others) = self.with_dispatcher(|dispatcher, state, _| {
             (dispatcher.take_answers(key, state), dispatcher.has_messages(key))
@@ -184,9 +207,10 @@ impl Sessions {
         Ok(has_others)
     }
 
-    /// Waits for a permit to build the session's messages, and sends acknowledgements meanwhile. One change
-    /// can concern thousands of sessions. If all of their tasks were runnable at once, Raft's messages would
-    /// wait for longer than the election timeout.
+    /// Waits for a permit to build the session's messages, and sends answers meanwhile.
+    ///
+    /// One change can concern thousands of sessions. If all of their tokio tasks were runnable at once,
+    /// Raft's messages would wait for longer than the election timeout.
     async fn wait_for_permit(
         &self,
         key: SessionKey,
@@ -198,8 +222,8 @@ impl Sessions {
             tokio::select! {
                 biased;
                 permit = &mut next_permit => break permit.map_err(|_| Disconnected)?,
-                // Sends only if that cannot block. A blocked session could be granted the permit, and would
-                // then keep it from others.
+                // Answers are sent only if all of them fit into the channel. A session that is blocked in
+                // sending could be granted the permit, and would then keep it from other sessions.
                 () = session.messages_due.notified() => {
                     if outgoing.capacity() >= MAX_ANSWERS {
                         self.send_answers(key, outgoing).await?;
@@ -207,10 +231,13 @@ impl Sessions {
                 }
             }
         };
+        // Lets other tokio tasks run while the permit is held. So only a few sessions build their messages in
+        // each round of the runtime.
         tokio::task::yield_now().await;
         Ok(permit)
     }
 
+    /// Decrypts the secrets in `messages`, and sends the messages to the agent.
     async fn send(&self, messages: Vec<OutgoingMessage>, outgoing: &Outgoing) -> Result<(), Disconnected> {
         for message in messages {
             let Some(message) = self.decrypt(message) else { continue };
@@ -221,12 +248,13 @@ impl Sessions {
         }
         Ok(())
     }
-}
 
-impl Sessions {
-    /// Decrypts the secrets in a message to an agent. Registry logins that cannot be decrypted are left out
-    /// of the message. Returns `None` if a secret file cannot be decrypted. The agent gets both once this
-    /// controller has the key, because everything is sent again then.
+    /// Decrypts the secrets in a message to an agent: registry logins, the keys and files of the proxy, or
+    /// the content of a secret file.
+    ///
+    /// Registry logins that cannot be decrypted are left out of the message. If a secret file cannot be
+    /// decrypted, the result is `None`. The agent receives these logins and files later: when this controller
+    /// gets the key, `obtain_key` in `leader/vault.rs` makes all sessions send everything again.
     fn decrypt(&self, mut message: OutgoingMessage) -> Option<OutgoingMessage> {
         if let OutgoingMessage::Registries(Registries { logins, .. })
         | OutgoingMessage::OpenStream(OpenStream { logins, .. }) = &mut message

@@ -1,5 +1,7 @@
-//! Agents' sessions during one term: the dispatcher's state behind a lock, and the tasks to notify when it
-//! changes.
+//! Shared state of the agents' sessions during one term of the leader.
+//!
+//! `DispatcherState` decides, without I/O, what to send to agents and what to propose to Raft. [`Sessions`]
+//! keeps it behind a lock. After each access, `with_dispatcher` wakes the tokio tasks that have new work.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,7 +31,8 @@ use wharf_cluster::{
 use wharf_identity::{TcpMonitor, TcpState};
 use wharf_proto::v1::LoadQuery;
 
-/// Number of sessions that may build their messages between two rounds of the runtime.
+/// Number of sessions that may build their messages at the same time. See `wait_for_permit` in
+/// `session_stream.rs` for the reason.
 const BUILD_PERMITS: usize = 8;
 
 /// Agents' sessions during one term of this controller as leader.
@@ -38,15 +41,18 @@ pub struct Sessions {
     term: u64,
     /// Moment from which the dispatcher's times are measured.
     pub(crate) started: Instant,
-    /// The same moment in the cluster's time.
+    /// The same moment in the cluster's time, which is the time that commands carry.
     pub(crate) leading_since: Timestamp,
     dispatcher: Mutex<DispatcherState>,
     /// Signals of the open sessions. Locked after `dispatcher` where both locks are held.
     signals: Mutex<HashMap<SessionKey, Arc<SessionSignals>>>,
+    /// Additional streams that were requested from agents.
     pub(super) streams: Streams,
     pub(super) features: Features,
+    /// State that features keep for this term.
     extensions: Extensions,
-    /// Services whose load the agents have to report. Each session sends the changes.
+    /// Autoscaled services whose load the agents have to report. Each session sends it to its agent when it
+    /// changes.
     pub(crate) load_query: watch::Sender<LoadQuery>,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
@@ -56,7 +62,16 @@ pub struct Sessions {
     pub(super) build_permits: Semaphore,
 }
 
-/// Signals to the tasks that serve a session.
+/// Numbers of the agents that reach each controller.
+pub(in crate::leader) struct AgentCounts {
+    /// Number of agents that respond to this leader.
+    pub(in crate::leader) agents_here: usize,
+    /// Id of each other controller, with the number of agents that have tried it and do not respond to this
+    /// leader.
+    pub(in crate::leader) agents_elsewhere: Vec<(u64, usize)>,
+}
+
+/// Signals to the tokio task that serves a session.
 #[derive(Debug, Default)]
 pub(super) struct SessionSignals {
     /// Notified when there are messages to send.
@@ -64,6 +79,7 @@ pub(super) struct SessionSignals {
     /// Cancelled when the session has ended.
     ended: CancellationToken,
     end_reason: OnceLock<EndReason>,
+    /// Reads the kernel's state of the session's TCP connection.
     connection: TcpMonitor,
 }
 
@@ -87,6 +103,8 @@ impl Sessions {
     /// earlier session.
     pub(super) fn new(core: Arc<Core>, features: Features, term: u64, last_session: u64) -> Arc<Self> {
         let state = core.published.state();
+        // This may scan all tasks of the cluster, so it must not block other tokio tasks. The dispatcher's
+        // time starts at zero.
         let dispatcher = offload::run_in_place(&state, || {
             DispatcherState::new(term, last_session, core.timings, &state, Duration::ZERO)
         });
@@ -113,7 +131,8 @@ impl Sessions {
         self.extensions.get(self)
     }
 
-    /// Returns the load query for a new session. It is marked as changed unless it is empty.
+    /// Returns a receiver of `load_query` for a new session. A query that is not empty is marked as changed,
+    /// so that the session sends it at once.
     pub(super) fn watch_load_query(&self) -> watch::Receiver<LoadQuery> {
         let mut query = self.load_query.subscribe();
         if *query.borrow() != LoadQuery::default() {
@@ -134,19 +153,23 @@ impl Sessions {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.is_responding(node, now))
     }
 
-    /// Returns the number of agents that respond here. `redirected_agents` are the agents that tried other
-    /// controllers. Also returns for each of these controllers the number of its agents that do not respond
-    /// here. The leader compares these numbers, to transfer its leadership to a controller that more agents
-    /// can reach.
+    /// Counts the agents that reach this leader, and those that reach only another controller. The leader
+    /// compares these numbers, to transfer its leadership to a controller that more agents can reach.
+    ///
+    /// `redirected_agents` has, by the id of a controller, the agents that have recently tried that
+    /// controller.
     pub(in crate::leader) fn compare_reachability(
         &self,
         redirected_agents: &BTreeMap<u64, Vec<NodeId>>,
-    ) -> (usize, Vec<(u64, usize)>) {
+    ) -> AgentCounts {
         self.with_dispatcher(|dispatcher, state, now| {
             let agents_elsewhere = redirected_agents.iter().map(|(controller, agents)| {
                 (*controller, dispatcher.count_not_responding(agents, state, now))
             });
-            (dispatcher.count_responding(now), agents_elsewhere.collect())
+            AgentCounts {
+                agents_here: dispatcher.count_responding(now),
+                agents_elsewhere: agents_elsewhere.collect(),
+            }
         })
     }
 
@@ -155,7 +178,8 @@ impl Sessions {
         self.started + at
     }
 
-    /// Runs `act` on the dispatcher's state, and then notifies the tasks that the changes concern.
+    /// Calls `act` with the dispatcher's state, the cluster's state and the time since `started`. Then wakes
+    /// the sessions that have messages to send or have ended, and the loop that proposes commands.
     pub(crate) fn with_dispatcher<T>(
         &self,
         act: impl FnOnce(&mut DispatcherState, &State, Duration) -> T,
@@ -199,8 +223,8 @@ impl Sessions {
         self.session(key)?.connection.read_state()
     }
 
-    /// Adds the signals of a session that was just opened. Must be called before the dispatcher's state
-    /// changes again, because the session would miss the notification of that change.
+    /// Adds the signals of a session that was just opened. Must be called inside the call of
+    /// `with_dispatcher` that opens the session. Otherwise the session could miss a notification.
     pub(super) fn add_session(&self, key: SessionKey, connection: TcpMonitor) -> Arc<SessionSignals> {
         let session = Arc::new(SessionSignals { connection, ..SessionSignals::default() });
         self.signals.lock().insert(key, session.clone());

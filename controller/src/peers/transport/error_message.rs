@@ -3,8 +3,12 @@
 use std::error::Error as _;
 use tonic::Status;
 
-/// Returns why no connection could be established or why the peer rejected this controller's certificate. For
-/// other errors, returns the peer's message, or the innermost cause if the connection broke.
+/// Describes why a call to a peer failed. Returns the first of these that exists:
+///
+/// 1. the reason why no connection could be established, or why the peer rejected this controller's
+///    certificate;
+/// 2. the innermost cause, if the connection broke;
+/// 3. the message that the peer has sent.
 pub(crate) fn describe_error(status: &Status) -> String {
     if let Some(reason) = wharf_identity::explain(status) {
         return reason;

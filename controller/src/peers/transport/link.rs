@@ -62,22 +62,27 @@ pub(super) fn get_or_create(peers: &Arc<Peers>, to: u64) -> Link {
         return link.clone();
     }
     let (link, receiver) = Link::new();
-    // The replica's thread calls this, and the task runs on that thread's own runtime. So messages leave
-    // without waking another thread, and do not queue behind client requests.
+    // The thread that runs Raft calls this function, so the tokio task runs on that thread's own runtime.
+    // Messages therefore leave without waking another thread, and do not queue behind client requests.
     tokio::spawn(send_queued_messages(peers.clone(), to, receiver));
     links.insert(to, link.clone());
     link
 }
 
+/// Sends the queued messages to the controller `to` until the queue is closed. After each failure of the
+/// stream, it notifies Raft, waits with backoff, and opens a new stream for the next message.
 async fn send_queued_messages(peers: Arc<Peers>, to: u64, mut queue: mpsc::Receiver<Batch>) {
     let controller = ControllerId(to);
     let backoff = ExponentialBuilder::new()
         .with_min_delay(MIN_RETRY_DELAY)
         .with_max_delay(MAX_RETRY_DELAY)
         .without_max_times();
-    // A first attempt that fails at once already doubles the delay.
+    // The delay is `MIN_RETRY_DELAY` only after a stream that has worked for a while, and doubles with each
+    // stream that fails quickly. No stream has worked yet, so this first series starts with the doubled
+    // delay.
     let mut delays = backoff.with_min_delay(MIN_RETRY_DELAY * 2).build();
-    let mut has_failed_before = false;
+    // Whether the previous stream failed so quickly that it was probably never open.
+    let mut failed_quickly = false;
     while let Some(first) = queue.recv().await {
         let started_at = tokio::time::Instant::now();
         let address = peers.address(to);
@@ -90,17 +95,17 @@ async fn send_queued_messages(peers: Arc<Peers>, to: u64, mut queue: mpsc::Recei
         };
         let Err(reason) = result else { return };
         // Warn once, not at each attempt while the peer is down.
-        if has_failed_before {
+        if failed_quickly {
             tracing::debug!(%controller, reason = reason.message(), "cannot open the stream to a controller");
         } else {
             tracing::warn!(%controller, reason = reason.message(), "lost the stream to a controller");
         }
-        // A stream that fails this soon was probably never open.
-        has_failed_before = started_at.elapsed() < MAX_RETRY_DELAY;
-        if !has_failed_before {
+        failed_quickly = started_at.elapsed() < MAX_RETRY_DELAY;
+        if !failed_quickly {
             delays = backoff.build();
         }
         if let Some(address) = &address {
+            // The peer may have moved, so another known address may be used from now on.
             peers.mark_address_stale(to, address);
         }
         peers.report_unreachable_to_raft(to).await;
@@ -112,15 +117,16 @@ async fn send_queued_messages(peers: Arc<Peers>, to: u64, mut queue: mpsc::Recei
     }
 }
 
-/// Waits until a peer has another address. A stream to the previous one may never fail: another controller
-/// can have it now.
+/// Waits until the peer's address differs from `address`. Waiting for the stream to fail is not enough:
+/// another controller may have the old address now, and keep the stream open.
 async fn wait_for_other_address(peers: &Peers, to: u64, address: &str) {
     while peers.address(to).is_none_or(|current| current == address) {
         tokio::time::sleep(MAX_RETRY_DELAY).await;
     }
 }
 
-/// Sends until the stream fails or the queue is closed.
+/// Opens a stream to `address`, and sends `first` and then the queued batches. Returns `Ok` when the queue is
+/// closed, and an error when the stream fails.
 async fn exchange(
     peers: &Peers,
     address: &str,
@@ -134,6 +140,7 @@ async fn exchange(
     peers.add_metadata(request.metadata_mut());
     let response = client.exchange(request);
     tokio::pin!(response);
+    // The peer responds only when it ends the stream, so every response is an error here.
     let to_error = |response: Result<_, Status>| match response {
         Ok(_) => Status::unavailable("the peer closed the stream"),
         Err(status) => {
@@ -141,8 +148,8 @@ async fn exchange(
             Status::unavailable(describe_error(&status))
         }
     };
-    let mut next = Some(first);
-    while let Some(messages) = next {
+    let mut next_batch = Some(first);
+    while let Some(messages) = next_batch {
         let frame = combine_batches(messages, queue);
         tokio::select! {
             sent = frames.send(frame) => if sent.is_err() {
@@ -151,7 +158,7 @@ async fn exchange(
             },
             result = &mut response => return Err(to_error(result)),
         }
-        next = tokio::select! {
+        next_batch = tokio::select! {
             messages = queue.recv() => messages,
             result = &mut response => return Err(to_error(result)),
         };

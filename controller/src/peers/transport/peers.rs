@@ -1,5 +1,13 @@
 //! Tracks the other controllers: the address, version and feature level that each of them sends when it opens
 //! a stream, and the gRPC channels to them.
+//!
+//! The address of a peer can change, so it has three sources. The first one that has an address is used:
+//!
+//! 1. `found_addresses`: an address at which the search in `peers/search.rs` has found the peer;
+//! 2. `records`: the address that the peer has sent with its latest stream, unless connecting to it has
+//!    failed;
+//! 3. the table of controllers in the replicated state, which may be outdated, or empty on a controller that
+//!    has just joined.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -69,12 +77,14 @@ pub struct Peers {
     credentials: CredentialsCell,
     /// Replicated state with the table of controllers.
     published: Arc<PublishedState>,
-    /// Replica that is notified of lost messages.
+    /// This controller's Raft replica, which is notified of lost messages.
     raft: OnceLock<Raft>,
+    /// Runtime for shared channels and snapshot transfers.
     runtime: Handle,
     records: Mutex<HashMap<u64, PeerRecord>>,
     /// New addresses at which peers have answered, by id. Each is used until its peer opens a stream.
     found_addresses: Mutex<HashMap<u64, String>>,
+    /// Wakes `wait_for_change`.
     info_changed: Notify,
     /// Cancelled when a peer reports that this controller was removed.
     removal: CancellationToken,
@@ -117,19 +127,23 @@ impl Peers {
         let _ = self.raft.set(raft);
     }
 
+    /// Tells Raft that messages to `peer` were lost.
     pub(super) async fn report_unreachable_to_raft(&self, peer: u64) {
         if let Some(raft) = self.raft.get() {
             raft.report_unreachable(peer).await;
         }
     }
 
-    /// Tells the replica that its leader is gone, so that an election starts early. This is the case if the
-    /// peer whose stream has ended is the leader, and refuses a new connection. The ended stream alone is no
-    /// proof: a running leader's streams end at all followers when its certificate expires, or the CA
-    /// changes.
+    /// Called when the stream from `peer` has ended. If `peer` is the leader and a new connection to it
+    /// fails, this tells Raft that the leader is gone, so that an election starts early.
+    ///
+    /// The ended stream alone is no proof: the streams of a running leader end at all followers when its
+    /// certificate expires or the CA changes.
     async fn report_lost_leader(&self, peer: u64) {
-        let raft = self.raft.get().filter(|raft| raft.status().borrow().leader == Some(peer));
-        if let (Some(raft), Some(address)) = (raft, self.address(peer))
+        let Some(raft) = self.raft.get() else { return };
+        let is_leader = raft.status().borrow().leader == Some(peer);
+        if is_leader
+            && let Some(address) = self.address(peer)
             && let Err(DialError::Unreachable { .. }) = connect(&address, &self.credentials).await
         {
             raft.report_disconnected(peer).await;
@@ -166,8 +180,7 @@ impl Peers {
         raft_channel(address, &self.credentials)
     }
 
-    /// Returns the address of a controller. The address that the peer itself has sent takes precedence over
-    /// the replicated table, which may be stale, or empty on a controller that has just joined.
+    /// Returns the address of a controller, from the sources that the module comment lists.
     pub(crate) fn address(&self, id: u64) -> Option<String> {
         if let Some(address) = self.found_addresses.lock().get(&id) {
             return Some(address.clone());
@@ -185,8 +198,11 @@ impl Peers {
         self.info_changed.notify_one();
     }
 
-    /// Marks the address that a peer has sent as stale, if it is the one that has failed. The address in the
-    /// replicated table is used instead. If the table has none, the peer's own address stays in use.
+    /// Stops using the address `failed` for a peer, because a stream to it has failed, and drops the shared
+    /// channel.
+    ///
+    /// The address that the peer itself has sent is given up only if the replicated table has an address to
+    /// use instead.
     pub(super) fn mark_address_stale(&self, id: u64, failed: &str) {
         if self.published.state().controller(ControllerId(id)).is_some()
             && let Some(record) = self.records.lock().get_mut(&id)
@@ -194,7 +210,10 @@ impl Peers {
         {
             record.is_address_stale = true;
         }
-        self.found_addresses.lock().retain(|peer, address| *peer != id || address != failed);
+        self.found_addresses.lock().retain(|peer, address| {
+            let has_failed = *peer == id && address == failed;
+            !has_failed
+        });
         self.channels.lock().remove(&id);
     }
 
@@ -218,16 +237,19 @@ impl Peers {
         // Versions that have no feature levels yet do not send this value.
         let level = value(LEVEL).and_then(|level| level.parse().ok()).map_or(Level::FIRST, Level);
         let reported_info = PeerInfo { address, version, level, connected: true };
+        // The peer has just sent its current address, which replaces one that the search has found.
         self.found_addresses.lock().remove(&id);
         let mut records = self.records.lock();
         let previous = records.get(&id);
-        let stream = previous.map_or(0, |previous| previous.latest_stream) + 1;
+        let stream_number = previous.map_or(0, |previous| previous.latest_stream) + 1;
         if previous.is_none_or(|previous| previous.info != reported_info || previous.is_address_stale) {
             self.info_changed.notify_one();
         }
-        records
-            .insert(id, PeerRecord { info: reported_info, latest_stream: stream, is_address_stale: false });
-        Some(StreamGuard { peers: self.clone(), id, stream })
+        records.insert(
+            id,
+            PeerRecord { info: reported_info, latest_stream: stream_number, is_address_stale: false },
+        );
+        Some(StreamGuard { peers: self.clone(), id, stream_number })
     }
 
     /// Returns the metadata of all known peers, by id.
@@ -236,7 +258,8 @@ impl Peers {
         self.records.lock().iter().map(|(id, record)| (*id, record.info.clone())).collect()
     }
 
-    /// Returns the addresses that peers have sent, by id, without the addresses that do not answer.
+    /// Returns the addresses that peers have sent, by id, without the addresses that do not answer. An
+    /// address that the search has found replaces the one that the peer has sent.
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<u64, String> {
         let found = self.found_addresses.lock().clone();
@@ -252,10 +275,12 @@ impl Peers {
     /// When the controller was removed.
     pub(crate) fn reject_removed(&self, id: ControllerId) -> Result<(), Status> {
         let state = self.published.state();
-        // If this controller has just joined, it has no state yet, and cannot know who was removed. An id
-        // that the state has not assigned belongs to a controller that is joining now.
-        let has_controllers = state.controllers().next().is_some();
-        if !has_controllers || state.controller(id).is_some() || !state.has_assigned_id(id.0) {
+        // If this controller has just joined, it has no state yet, and cannot know who was removed.
+        let has_state = state.controllers().next().is_some();
+        // A controller is also missing from the table while it joins. But then the state has not assigned its
+        // id yet.
+        let was_removed = has_state && state.controller(id).is_none() && state.has_assigned_id(id.0);
+        if !was_removed {
             return Ok(());
         }
         let mut rejection =
@@ -275,12 +300,12 @@ impl Peers {
     /// Requests a peer's status report.
     ///
     /// # Errors
-    /// When the peer does not answer, or rejects the request because this controller was removed (see
-    /// [`Peers::check_removal`]).
+    /// When the peer does not answer, a different controller answers at its address, or the peer rejects the
+    /// request because this controller was removed (see [`Peers::check_removal`]).
     pub async fn request_status(&self, id: u64) -> Result<Greeting, Status> {
         let channel = self.channel(id)?;
         let status = self.greet(channel).await?;
-        // Older versions do not report their id.
+        // Older versions do not report their id, which is then 0.
         if status.id != 0 && status.id != id {
             return Err(Status::unavailable(format!("controller {} answers there", ControllerId(status.id))));
         }
@@ -293,6 +318,7 @@ impl Peers {
         self.greet(channel).await.map_err(|status| anyhow::anyhow!(describe_error(&status)))
     }
 
+    /// Exchanges status reports: sends this controller's address, and returns the peer's report.
     async fn greet(&self, channel: Channel) -> Result<Greeting, Status> {
         let request = Greeting { address: self.advertise.clone(), ..Greeting::default() };
         Ok(RaftApiClient::new(channel).greet(request).await?.into_inner())
@@ -303,7 +329,8 @@ impl Peers {
         self.removal.cancelled().await;
     }
 
-    /// Waits until a peer connects, or opens a stream with other metadata. Supports one waiter.
+    /// Waits until a peer connects, opens a stream with different metadata, or is found at a new address.
+    /// Supports one waiter.
     pub async fn wait_for_change(&self) {
         self.info_changed.notified().await;
     }
@@ -314,13 +341,14 @@ impl Peers {
 pub(crate) struct StreamGuard {
     peers: Arc<Peers>,
     id: u64,
-    stream: u64,
+    stream_number: u64,
 }
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
         let mut records = self.peers.records.lock();
-        let Some(record) = records.get_mut(&self.id).filter(|record| record.latest_stream == self.stream)
+        let Some(record) =
+            records.get_mut(&self.id).filter(|record| record.latest_stream == self.stream_number)
         else {
             return;
         };

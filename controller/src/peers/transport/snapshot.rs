@@ -1,4 +1,4 @@
-//! Sends snapshots to peers in chunks.
+//! Sends Raft snapshots to other controllers, in chunks over one gRPC stream for each snapshot.
 
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<()> {
     let response = client.snapshot(request);
     tokio::pin!(response);
     loop {
-        // The other thread needs ownership of the snapshot, and returns it.
+        // Reading blocks, so it runs on another thread. That thread needs ownership of the snapshot, and
+        // returns it.
         let read = tokio::task::spawn_blocking(move || (snapshot.next_chunk(), snapshot));
         let (next, returned_snapshot) = read.await.context("reading the snapshot was interrupted")?;
         snapshot = returned_snapshot;
@@ -54,6 +55,7 @@ async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<()> {
             }
         }
     }
+    // Ends the stream, after which the peer responds.
     drop(chunks);
     response.await.map_err(peer_error)?;
     snapshot.mark_delivered();
