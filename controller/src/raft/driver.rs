@@ -10,6 +10,7 @@
 mod snapshots;
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -56,15 +57,21 @@ const SPACE_CHECK_BYTES: usize = 4 << 20;
 /// use disk and network in parallel.
 const MAX_INLINE_WRITE_BYTES: usize = 2 << 10;
 
-/// Notification from a helper thread of the replica. `SnapshotDamaged` contains the id of a stored snapshot
-/// that is corrupt, `Panicked` the message of a thread that has panicked.
+/// Notification from a helper thread of the replica.
 pub(super) enum Event<S: StateMachine> {
+    /// All writes up to the number `id` are durable.
     Persisted { id: u64, duration: Duration },
+    /// The writer thread has failed.
     WriteFailed(StoreError),
+    /// The thread that creates a snapshot has finished.
     SnapshotBuilt(Result<SnapshotRecord, StoreError>),
+    /// The thread that reads a snapshot has finished.
     Restored(RestoreResult<S>),
+    /// The transfer of a snapshot to a peer has ended.
     SnapshotSent { peer: u64, arrived: bool },
+    /// The stored snapshot with this id is corrupt.
     SnapshotDamaged(u64),
+    /// A helper thread has panicked with this message.
     Panicked(String),
 }
 
@@ -208,11 +215,12 @@ struct Driver<S: StateMachine, D: Store> {
     bytes_since_space_check: usize,
     /// Number of ticks since the start.
     ticks: u64,
-    /// True if the published status has progress of which its watchers were not notified: new log indexes,
-    /// another amount of free disk space, or progress of other members.
+    /// True if the published status has *progress* of which its watchers were not notified. Progress is a
+    /// change that is frequent and not urgent: of log indexes, of the free disk space, or of the progress of
+    /// other members.
     has_unreported_progress: bool,
-    /// True from a tick until the next status is published. Only then are watchers notified if nothing but
-    /// progress has changed.
+    /// True from a tick until the next status is published. This limits notifications about progress to one
+    /// per tick.
     is_progress_due: bool,
     /// Thread that creates a snapshot.
     snapshot_thread: Option<JoinHandle<()>>,
@@ -221,10 +229,11 @@ struct Driver<S: StateMachine, D: Store> {
 }
 
 impl<S: StateMachine, D: Store> Driver<S, D> {
+    /// Runs rounds until the replica is shut down or fails.
     async fn run(&mut self, mut queues: Queues<S>) -> Result<(), RaftFailure> {
         let mut ticks = tokio::time::interval(self.config.tick);
-        // After a pause (a stopped process, a suspended machine), queued messages must be handled before the
-        // missed time counts as elapsed.
+        // Missed ticks are not made up for. After a pause (a stopped process, a suspended machine), queued
+        // messages must be handled before the missed time counts as elapsed.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Timer for sending a new commit index to the other members if no further entries carry it.
         let commit_broadcast = tokio::time::sleep(COMMIT_BROADCAST_DELAY);
@@ -234,10 +243,11 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         self.execute_effects()?;
         loop {
             let accepts_requests = self.last_started_write - self.last_durable_write < MAX_PENDING_WRITES;
-            let mut first = None;
+            let mut first_request = None;
+            // Wait for the first input.
             tokio::select! {
                 _ = ticks.tick() => self.tick(),
-                // Do not wait for inputs while committed entries can be applied.
+                // The backlog is committed entries that are not applied yet. Do not wait while there are any.
                 () = std::future::ready(()), if self.core.has_backlog() => {}
                 () = &mut commit_broadcast, if is_broadcast_pending => self.core.broadcast_commit(),
                 Some(event) = queues.events.recv() => self.handle_event(event)?,
@@ -245,9 +255,11 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
                 request = queues.requests.recv(), if accepts_requests => match request {
                     // All handles were dropped.
                     None => return Ok(()),
-                    some => first = some,
+                    Some(request) => first_request = Some(request),
                 },
             }
+            // Take the other queued inputs too, so that one write and one batch of messages serve all of
+            // them.
             while let Ok(event) = queues.events.try_recv() {
                 self.handle_event(event)?;
             }
@@ -258,30 +270,44 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
             if self.bytes_since_space_check >= SPACE_CHECK_BYTES {
                 self.check_space();
             }
-            if accepts_requests && !self.handle_requests(first, &mut queues.requests) {
+            if accepts_requests && self.handle_requests(first_request, &mut queues.requests).is_break() {
                 return Ok(());
             }
-            if self.execute_effects()? || self.core.has_backlog() {
-                // Give the transport's tasks a turn, so that the messages are sent now.
-                tokio::task::yield_now().await;
-            }
-            if self.core.has_backlog() {
-                // The first turn has only found the connections with new messages. This one reads them.
-                tokio::task::yield_now().await;
-            }
-            // Finish this write before further ones are started, because writes must complete in order.
-            while let Some(write) = self.inline_write.take() {
-                self.write_inline(write)?;
-                if self.execute_effects()? {
-                    tokio::task::yield_now().await;
-                }
-            }
+            self.finish_round().await?;
             let has_unsent_commit = self.core.has_unsent_commit();
             if has_unsent_commit && !is_broadcast_pending {
                 commit_broadcast.as_mut().reset(tokio::time::Instant::now() + COMMIT_BROADCAST_DELAY);
             }
             is_broadcast_pending = has_unsent_commit;
         }
+    }
+
+    /// Executes the effects of a round's inputs, including an inline write and the effects that follow from
+    /// it.
+    ///
+    /// The transport's tokio tasks run on this thread too, so they make progress only while this task waits
+    /// or yields.
+    async fn finish_round(&mut self) -> Result<(), RaftFailure> {
+        let has_sent_messages = self.execute_effects()?;
+        if has_sent_messages || self.core.has_backlog() {
+            // Give the transport's tasks a turn, so that the messages are sent now.
+            tokio::task::yield_now().await;
+        }
+        if self.core.has_backlog() {
+            // With a backlog, the next round does not wait, so the transport needs a second turn. The first
+            // turn has only found the connections with new messages. This one reads them.
+            tokio::task::yield_now().await;
+        }
+        // Finish an inline write before the next round starts further writes, because writes must complete in
+        // order.
+        while let Some(write) = self.inline_write.take() {
+            self.write_inline(write)?;
+            let has_sent_messages = self.execute_effects()?;
+            if has_sent_messages {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
     }
 
     /// Executes a write on this thread, without the writer thread.
@@ -313,18 +339,18 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         self.core.set_disk_space(self.store.disk_space());
     }
 
-    /// Handles queued requests and proposes all queued commands together. `first` was already taken from the
-    /// queue. Returns false after a shutdown request.
+    /// Handles queued requests until the queue is empty or the batch of commands is full, and proposes these
+    /// commands together. `first` was already taken from the queue. Returns `Break` after a shutdown request.
     fn handle_requests(
         &mut self,
         first: Option<Request<S::Output>>,
         queue: &mut mpsc::Receiver<Request<S::Output>>,
-    ) -> bool {
+    ) -> ControlFlow<()> {
         let mut commands = Vec::new();
         let mut reservations = Vec::new();
         let mut bytes = 0;
         let mut next = first.or_else(|| queue.try_recv().ok());
-        let mut is_running = true;
+        let mut flow = ControlFlow::Continue(());
         while let Some(request) = next {
             match request {
                 Request::Propose(proposal) => {
@@ -337,7 +363,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
                 Request::Change(request, reply) => self.core.change_members(request, reply),
                 Request::Transfer(to, reply) => self.core.transfer_leader(to, reply),
                 Request::Shutdown => {
-                    is_running = false;
+                    flow = ControlFlow::Break(());
                     break;
                 }
             }
@@ -347,7 +373,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
             next = queue.try_recv().ok();
         }
         self.core.propose(commands);
-        is_running
+        flow
     }
 
     fn handle_event(&mut self, event: Event<S>) -> Result<(), RaftFailure> {
@@ -393,8 +419,10 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
     }
 
     /// Executes the effects that the core requests, and publishes the new status. Returns whether messages
-    /// were sent. These may be sent before the writes start: the core holds back messages that depend on a
-    /// write until it is durable.
+    /// were sent.
+    ///
+    /// It is safe to send the messages before the writes start: the core holds back a message that depends on
+    /// a write until that write is durable.
     fn execute_effects(&mut self) -> Result<bool, RaftFailure> {
         let effects = self.core.poll()?;
         let sent_messages = !effects.messages.is_empty();
@@ -404,8 +432,8 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         }
         self.submit_writes(effects.writes);
         for snapshot_id in effects.discard {
-            // The writer thread deletes the snapshot with this id. Meanwhile, a write by this thread could
-            // take long. So the writer thread does all writes until they are fast again.
+            // The writer thread deletes the snapshot with this id, which keeps the disk busy. An inline write
+            // could take long meanwhile, so the reset stops inline writes until writes are fast again.
             self.disk_speed.reset();
             let _ = self.writer.send(WriterRequest::Discard(snapshot_id));
         }
@@ -445,7 +473,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         let status = self.core.status();
         let is_progress_due = std::mem::take(&mut self.is_progress_due);
         let has_unreported_progress = &mut self.has_unreported_progress;
-        // The result of the closure decides whether watchers are notified.
+        // The status is always stored. The result of the closure only decides whether watchers are notified.
         self.status.send_if_modified(|published| {
             let has_changes = *has_unreported_progress || *published != status;
             let must_notify = has_changes && (is_progress_due || !published.has_only_progressed(&status));
@@ -475,7 +503,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
             let _ = thread.join();
         }
         let Err(failure) = result else { return };
-        // After a panic, the state of the core may be inconsistent.
+        // After a panic, the core is not used again, because its state may be inconsistent.
         if !matches!(failure, RaftFailure::Panic(_))
             && let Some(message) = self.core.create_takeover_request()
         {

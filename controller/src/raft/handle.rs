@@ -1,4 +1,7 @@
-//! Async interface to a replica.
+//! Async interface to a replica, which is this controller's copy of the Raft log with its state machine.
+//!
+//! The replica runs on its own thread (`driver.rs`). A handle passes requests and the messages of peers to it
+//! through queues, and waits for the replies. The type parameter `T` is the result of applying a command.
 
 use std::sync::Arc;
 
@@ -26,6 +29,7 @@ pub(super) enum Request<T> {
     Propose(Proposal<T>),
     Read(Reply<Result<u64, ReadError>>),
     Change(MembershipRequest, Reply<Result<Members, ChangeError>>),
+    /// Transfers leadership to the member with this id.
     Transfer(u64, Reply<Result<(), TransferError>>),
     Shutdown,
 }
@@ -34,13 +38,19 @@ pub(super) enum Request<T> {
 pub(super) enum PeerInput {
     Message(Message),
     Snapshot(ArrivedSnapshot),
+    /// Messages to the peer with this id were lost.
     Unreachable(u64),
+    /// The connection from the peer with this id has ended.
     Disconnected(u64),
 }
 
-/// Function that stores an encoded snapshot chunk from the peer with the given id. Returns the snapshot after
-/// its last chunk, or the outer `None` after the replica has stopped. It is a closure, so that handles do not
-/// depend on the type of the store.
+/// Function that stores an encoded snapshot chunk from the peer with the given id. It is a closure, so that
+/// handles do not depend on the type of the store. It returns:
+///
+/// * `None` if the replica has stopped;
+/// * `Some(Err(_))` if the chunk is invalid or cannot be stored;
+/// * `Some(Ok(None))` if more chunks are expected;
+/// * `Some(Ok(Some(snapshot)))` after the last chunk.
 pub(super) type AcceptChunk =
     dyn Fn(u64, &[u8]) -> Option<anyhow::Result<Option<ArrivedSnapshot>>> + Send + Sync;
 
@@ -144,12 +154,10 @@ impl<T: Send + 'static> RaftHandle<T> {
     /// When the chunk is invalid. The sender has to abort the transfer.
     pub async fn receive_snapshot_chunk(&self, from: u64, chunk: bytes::Bytes) -> Result<(), PeerError> {
         let accept_chunk = self.accept_chunk.clone();
-        let arrived = tokio::task::spawn_blocking(move || accept_chunk(from, &chunk))
-            .await
-            .ok()
-            .flatten()
-            .ok_or(PeerError::Stopped)??;
-        match arrived {
+        let outcome = tokio::task::spawn_blocking(move || accept_chunk(from, &chunk)).await;
+        let Ok(Some(stored)) = outcome else { return Err(PeerError::Stopped) };
+        let complete_snapshot = stored?;
+        match complete_snapshot {
             Some(snapshot) => {
                 self.peers.send(PeerInput::Snapshot(snapshot)).await.map_err(|_| PeerError::Stopped)
             }
@@ -169,8 +177,9 @@ impl<T: Send + 'static> RaftHandle<T> {
         let _ = self.peers.send(PeerInput::Disconnected(peer)).await;
     }
 
-    /// Returns a channel with the replica's status. Watchers are notified of changes at once, but of mere
-    /// progress (of the log or of other members) only at the next tick, because it happens with every entry.
+    /// Returns a channel with the replica's status. Watchers are notified of most changes at once. Progress
+    /// of the log or of other members happens with every entry, so they are notified of it only at the next
+    /// tick.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.status.clone()
@@ -210,8 +219,8 @@ impl<T: Send + 'static> RaftHandle<T> {
         self.change(MembershipRequest::Remove { id }).await
     }
 
-    /// Requests a membership change. Like [`RaftHandle::transfer_leader`], this waits while the queue is
-    /// full. Commands and reads, of which there can be many, are rejected instead.
+    /// Requests a membership change. Like [`RaftHandle::transfer_leader`], this waits while the request queue
+    /// is full. Only commands and reads, of which there can be many, are rejected when the queue is full.
     async fn change(&self, request: MembershipRequest) -> Result<Members, ChangeError> {
         let (reply, response) = create_reply();
         if self.requests.send(Request::Change(request, reply)).await.is_err() {
@@ -244,6 +253,9 @@ impl<T: Send + 'static> RaftHandle<T> {
 /// Creates a callback for a reply, and the receiver that gets the reply.
 fn create_reply<T: Send + 'static>() -> (Reply<T>, oneshot::Receiver<T>) {
     let (sender, receiver) = oneshot::channel();
-    // The caller may no longer wait.
-    (Box::new(move |result| drop(sender.send(result))), receiver)
+    let reply: Reply<T> = Box::new(move |result| {
+        // Fails if the caller no longer waits.
+        let _ = sender.send(result);
+    });
+    (reply, receiver)
 }

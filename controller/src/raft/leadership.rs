@@ -1,5 +1,5 @@
-//! The current leader, as a value that changes only when the leadership does. Raft's own status changes with
-//! every log entry, so waiting for it would wake each request all the time.
+//! Publishes who leads, as a value that changes only when the leadership does. Requests wait on this value.
+//! Raft's own status changes with every log entry, so waiting on that would wake each request all the time.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -23,8 +23,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Returns the value after a change of Raft's status. A leader that has caught up once stays `leading`
-    /// until it loses leadership, although it is often slightly behind its own log.
+    /// Returns the value after a change of Raft's status. Once the value is `leading`, it remains so until
+    /// the term or the role changes, even though a leader is often slightly behind in applying its own log.
     #[must_use]
     pub fn next(self, status: &RaftStatus) -> Self {
         let still_leads = self.leading && self.term == status.term && status.role == Role::Leader;
@@ -32,28 +32,31 @@ impl Leadership {
     }
 }
 
-/// Limits how long requests wait for a leader. It knows the present and the last time without one.
+/// Limits how long requests wait for a leader. For that, it tracks the periods in which no leader is known.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderTimeout(Arc<Mutex<Leaderless>>);
 
 #[derive(Debug, Default)]
 struct Leaderless {
-    /// `None` while a leader is known.
+    /// Start of the current period without a leader. `None` while a leader is known.
     since: Option<Instant>,
     /// Last period without a leader that has ended.
     last: Option<Range<Instant>>,
 }
 
 impl LeaderTimeout {
-    /// Returns the time until which a new request waits for a leader. Without a leader it is the same for all
-    /// requests, so that clients soon try another controller instead of waiting at one that is disconnected.
+    /// Returns the time until which a new request waits for a leader.
+    ///
+    /// While no leader is known, the timeout counts from the loss of the leader, not from the request. So a
+    /// controller that is cut off from the others soon rejects requests at once, and clients try another
+    /// controller.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let now = Instant::now();
         self.0.lock().since.map_or(now + LEADER_TIMEOUT, |since| (since + LEADER_TIMEOUT).max(now))
     }
 
-    /// Returns for how long this controller has last been without a leader, and the time since then.
+    /// Returns the length of the last period without a leader, and the time since that period has ended.
     #[must_use]
     pub fn find_last_outage(&self) -> Option<(Duration, Duration)> {
         self.0.lock().last.as_ref().map(|last| (last.end - last.start, last.end.elapsed()))
@@ -69,7 +72,8 @@ impl LeaderTimeout {
     }
 }
 
-/// Returns the current leadership and the timeout of requests. A task updates both until the replica stops.
+/// Returns the current leadership and the timeout of requests. A tokio task updates both until the replica
+/// stops.
 pub fn watch_leadership(
     mut status: watch::Receiver<RaftStatus>,
 ) -> (watch::Receiver<Leadership>, LeaderTimeout) {

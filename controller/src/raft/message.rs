@@ -69,25 +69,29 @@ fn decode_any(bytes: &[u8]) -> Result<Message, MessageError> {
 fn validate(message: &Message) -> Result<(), MessageError> {
     use MessageType as T;
     let kind = MessageType::from_i32(message.msg_type).ok_or(MessageError::Unexpected(message.msg_type))?;
+    // 0 is not a valid id of a member.
     if message.from == 0 || message.to == 0 {
         return Err(MessageError::Inconsistent("the sender or the receiver is missing"));
     }
+    // raft-rs passes these only to itself.
     let is_internal =
         matches!(kind, T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum);
-    // The gRPC API forwards these requests to the leader, with their request ids.
+    // In raft-rs, followers can forward these to the leader. Wharf does not use that: its gRPC API forwards
+    // the client's request instead, together with the request's id.
     let is_forwarded_by_api = matches!(kind, T::MsgPropose | T::MsgTransferLeader);
     if is_internal || is_forwarded_by_api {
         return Err(MessageError::Unexpected(message.msg_type));
     }
-    // raft-rs sends requests for reads without a term.
-    let has_no_term = matches!(kind, T::MsgReadIndex);
-    if (message.term == 0) != has_no_term {
+    // raft-rs sends requests for reads without a term, and all other messages with one.
+    let has_term = message.term != 0;
+    let must_have_term = !matches!(kind, T::MsgReadIndex);
+    if has_term != must_have_term {
         return Err(MessageError::Inconsistent("the term does not match the message type"));
     }
     match kind {
         T::MsgAppend => check_entries(message.index, message.term, &message.entries)?,
         T::MsgReadIndex | T::MsgReadIndexResp => {
-            // raft-rs sends the id of a read as the only entry.
+            // raft-rs sends the id of a read, which it calls the context, as the only entry.
             if message.entries.len() != 1 {
                 return Err(MessageError::Inconsistent("a read must have exactly one context"));
             }

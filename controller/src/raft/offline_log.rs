@@ -84,7 +84,8 @@ impl<'a> OfflineLog<'a> {
         self.loaded.hard_state.term
     }
 
-    /// Returns the last log index that the replica knew to be committed.
+    /// Returns the last log index that the replica knew to be committed. Compacted entries are always
+    /// committed.
     #[must_use]
     pub fn commit(&self) -> u64 {
         self.loaded.hard_state.commit.max(self.loaded.compacted.index)
@@ -149,6 +150,7 @@ impl<'a> OfflineLog<'a> {
         let mut next = first.max(self.first());
         let last = last.min(self.last());
         while next <= last {
+            // The store returns about `READ_BYTES` at a time. Its upper bound is exclusive.
             for entry in self.store.entries(next, last + 1, READ_BYTES)? {
                 next = entry.index + 1;
                 visit(entry.index, entry.term, decode_content(entry)?)?;
@@ -167,7 +169,7 @@ impl<'a> OfflineLog<'a> {
         term: u64,
         state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<LogPosition, StoreError> {
-        // The next index, because the new state differs from the one at the end of the log.
+        // The new state differs from the state at the end of the old log, so it gets an index of its own.
         let position = LogPosition { index: self.last() + 1, term };
         replace_log(self.store, self.id(), position, state)?;
         Ok(position)
@@ -183,16 +185,20 @@ impl LogMembers {
         }
     }
 
-    /// Applies membership changes. The target of a joint change counts at once.
+    /// Applies membership changes. A change that uses joint consensus is treated as complete at once.
     fn apply(&mut self, changes: &[MemberChange]) {
         for change in changes {
             self.voters.remove(&change.id);
             self.learners.remove(&change.id);
             match change.kind {
-                MemberChangeKind::Voter => self.voters.insert(change.id),
-                MemberChangeKind::Learner => self.learners.insert(change.id),
-                MemberChangeKind::Removed => true,
-            };
+                MemberChangeKind::Voter => {
+                    self.voters.insert(change.id);
+                }
+                MemberChangeKind::Learner => {
+                    self.learners.insert(change.id);
+                }
+                MemberChangeKind::Removed => {}
+            }
         }
     }
 }
@@ -234,13 +240,18 @@ pub fn replace_log(
 }
 
 /// Returns a term for a recovered log that is higher than any term that another replica can have reached.
-/// `term` is the newest known term, and `now` the time in milliseconds since the epoch. The result also
-/// increases with the time, so that a second recovery from the same old log gets a higher term than the
-/// first.
+/// `term` is the newest known term, and `now` the time in milliseconds since the epoch.
+///
+/// The result is the higher of two values:
+///
+/// * the next multiple of `TERM_STEP`, which exceeds the terms that lost replicas have reached by elections;
+/// * a term derived from the time, so that a second recovery from the same old log gets a higher term than
+///   the first.
 #[must_use]
 pub fn choose_recovery_term(term: u64, now: u64) -> u64 {
     let next_step = (term / TERM_STEP + 1).saturating_mul(TERM_STEP);
-    next_step.max(now.saturating_sub(EARLIEST_TIME).saturating_mul(MAX_TERMS_PER_MILLISECOND))
+    let term_from_time = now.saturating_sub(EARLIEST_TIME).saturating_mul(MAX_TERMS_PER_MILLISECOND);
+    next_step.max(term_from_time)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! The core of a replica: all of its decisions, without I/O, clock or threads. Its inputs are requests,
-//! messages, ticks and completed writes; its outputs are [`Effects`]. The driver runs it on a thread with a
-//! disk and a network. Tests run several cores in one thread and control delays, losses and torn writes.
+//! The core of a replica (one controller's copy of the Raft log, with its state machine): all of its
+//! decisions, without I/O, clock or threads. Its inputs are requests, messages, ticks and completed writes;
+//! its outputs are [`Effects`]. The driver runs it on a thread with a disk and a network. Tests run several
+//! cores in one thread and control delays, losses and torn writes.
 //!
 //! Safety rules:
 //! - Followers and candidates send a message only after all earlier changes are durable. A leader sends
@@ -120,6 +121,7 @@ pub enum StepError {
 
 /// Core of a replica. Times are numbers of ticks since its start.
 pub struct RaftCore<S: StateMachine, D: Store> {
+    /// The Raft algorithm of raft-rs, which reads the log through `LogView`.
     raw: RawNode<LogView<D>>,
     machine: S,
     config: RaftConfig,
@@ -133,10 +135,12 @@ pub struct RaftCore<S: StateMachine, D: Store> {
     sent_commit: u64,
     /// Members as of the last applied entry.
     members: ConfState,
-    /// Term in which this replica last withdrew its candidacy.
+    /// Term in which this replica last left an election to another candidate (see `leader_loss.rs`).
     withdrawn_in_term: Option<u64>,
-    /// Time of the last message from each replica that leads or responds. (raft-rs has a flag of its own, but
-    /// resets it at each quorum check until the next response. In between, every member would look inactive.)
+    /// Time of the last message from each other replica, by id. Requests for pre-votes do not count.
+    ///
+    /// raft-rs has the flag `recent_active` for this, but clears it at each quorum check. Until its next
+    /// response, every member would then look inactive.
     last_heard: HashMap<u64, u64>,
     pending_writes: PendingWrites,
     apply_queue: ApplyQueue<S::Output>,
@@ -201,8 +205,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         if self.may_start_election() {
             self.raw.tick();
         } else {
-            // Count the time without a leader anyway: it decides whether this replica votes for another
-            // candidate.
+            // `raw.tick()` could start an election, so it is skipped. The time without a leader is counted
+            // anyway, because raft-rs uses it to decide whether this replica votes for another candidate.
             self.raw.raft.election_elapsed += 1;
         }
         self.repeat_election_request();
@@ -211,9 +215,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         self.transfer.expire(self.now);
     }
 
-    /// Returns whether raft-rs may start an election. It assumes two things that are not true while writes
-    /// are pending: that the log of a sole voter, which elects itself, is durable, and that a snapshot in the
-    /// log was applied.
+    /// Returns whether raft-rs may get inputs that can start an election. That is not the case in two
+    /// situations, in which raft-rs would make a wrong assumption:
+    ///
+    /// * A sole voter has pending writes. raft-rs elects it at once, and assumes that its log is durable.
+    /// * A snapshot is being installed. raft-rs assumes that it was applied.
+    ///
+    /// A leader starts no elections, and needs its ticks for heartbeats, so the result is always true for it.
     fn may_start_election(&self) -> bool {
         let is_sole_voter = self.raw.raft.prs().is_singleton();
         let must_wait = (is_sole_voter && !self.pending_writes.is_empty()) || self.is_installing_snapshot();
@@ -229,15 +237,19 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         if message.to != self.config.id {
             return Err(StepError::WrongReceiver(message.to));
         }
-        if message.get_msg_type() == MessageType::MsgRequestPreVote {
-            // A replica that receives nothing sends these for ever, so they do not show that it is reachable.
+        let kind = message.get_msg_type();
+        if kind == MessageType::MsgRequestPreVote {
+            // `last_heard` is not updated. A replica that can send but not receive asks for pre-votes for
+            // ever, so this message does not show that its sender is reachable.
             self.withdraw_for_rival(&message);
         } else {
             self.last_heard.insert(message.from, self.now);
         }
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject {
-            // This is the sign of life of a follower that waits for its disk. raft-rs would send it further
-            // entries.
+        // A follower that waits for its disk sends this special response (`create_sign_of_life` in
+        // `ready.rs`). It only marks the follower as active. It is not passed to raft-rs, which would send
+        // the follower further entries.
+        let is_sign_of_life = kind == MessageType::MsgHeartbeatResponse && message.reject;
+        if is_sign_of_life {
             if message.term == self.raw.raft.term
                 && let Some(progress) = self.raw.raft.mut_prs().get_mut(message.from)
             {
@@ -245,24 +257,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             }
             return Ok(());
         }
-        let raft = &self.raw.raft;
-        let last = raft.raft_log.last_index();
-        if message.term >= raft.term {
-            let from = message.from;
-            let index = message.index;
-            let expected = message.commit;
-            match message.get_msg_type() {
-                // A heartbeat contains a commit index up to which this replica has acknowledged all entries.
-                MessageType::MsgHeartbeat if expected > last => {
-                    return Err(StepError::LogLost { expected, last });
-                }
-                MessageType::MsgAppendResponse if !message.reject && index > last => {
-                    return Err(StepError::BeyondLog { from, index, last });
-                }
-                // The leader asks this replica to start an election. The leader repeats the request, so it
-                // can be ignored for now.
-                MessageType::MsgTimeoutNow if !self.may_start_election() => return Ok(()),
-                _ => {}
+        // Messages of earlier terms need no checks, because raft-rs does not act on their content.
+        if message.term >= self.raw.raft.term {
+            self.check_message_indexes(&message)?;
+            // With `MsgTimeoutNow`, the leader asks this replica to start an election. It is safe to ignore
+            // that for now, because the leader repeats the request.
+            if kind == MessageType::MsgTimeoutNow && !self.may_start_election() {
+                return Ok(());
             }
         }
         if let Err(error) = self.raw.step(message) {
@@ -271,13 +272,31 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         Ok(())
     }
 
+    /// Rejects a message that refers to an index beyond the end of this log, on which raft-rs would panic.
+    fn check_message_indexes(&self, message: &Message) -> Result<(), StepError> {
+        let last = self.raw.raft.raft_log.last_index();
+        match message.get_msg_type() {
+            // The commit index in a heartbeat never exceeds what this replica has acknowledged. So if the log
+            // is shorter, it has lost entries.
+            MessageType::MsgHeartbeat if message.commit > last => {
+                Err(StepError::LogLost { expected: message.commit, last })
+            }
+            MessageType::MsgAppendResponse if !message.reject && message.index > last => {
+                Err(StepError::BeyondLog { from: message.from, index: message.index, last })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Proposes commands as consecutive entries.
     pub fn propose(&mut self, commands: Vec<(Vec<u8>, ProposeReply<S::Output>)>) {
         if commands.is_empty() {
             return;
         }
         if let Err(error) = self.check_can_propose().and_then(|()| self.disk_space.check()) {
-            commands.into_iter().for_each(|(_, reply)| reply(Err(error.clone())));
+            for (_, reply) in commands {
+                reply(Err(error.clone()));
+            }
             return;
         }
         let (entries, replies): (Vec<_>, Vec<_>) =
@@ -288,10 +307,15 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                     self.proposals.register(index, term, reply.into());
                 }
             }
-            Err(error) => replies.into_iter().for_each(|reply| reply(Err(error.clone()))),
+            Err(error) => {
+                for reply in replies {
+                    reply(Err(error.clone()));
+                }
+            }
         }
     }
 
+    /// Fails unless this replica is the leader and is not transferring leadership.
     fn check_can_propose(&self) -> Result<(), ProposeError> {
         if self.raw.raft.state != StateRole::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -313,9 +337,10 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             entries,
             ..Message::default()
         };
-        // `check_can_propose` has ruled out the other reasons for which raft-rs drops a proposal.
+        // The callers have passed `check_can_propose`. So if raft-rs drops the proposal, the reason is that
+        // too many entries are uncommitted.
         raft.step(message).map_err(|_| ProposeError::Overloaded)?;
-        // The new entries are sent together with the commit index.
+        // The messages with the new entries also carry the commit index, so it needs no message of its own.
         self.sent_commit = raft.raft_log.committed;
         Ok((first, term))
     }
@@ -360,14 +385,16 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     }
 
     /// Returns the current leader, if it is known and has sent a message within the longest election timeout.
-    /// raft-rs itself never forgets the leader in a replica that cannot start an election, such as one that
-    /// was removed without knowing it.
+    ///
+    /// raft-rs forgets a silent leader only when it starts an election. So its `leader_id` alone would remain
+    /// set for ever in a replica that cannot start one, such as a replica that was removed without knowing
+    /// it.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let leader = self.raw.raft.leader_id;
         let max_ticks = self.config.election_ticks + self.config.election_jitter.end;
         let is_active = leader == self.config.id || self.was_heard_within(leader, max_ticks);
-        (leader != 0 && is_active).then_some(leader)
+        (leader != ::raft::INVALID_ID && is_active).then_some(leader)
     }
 
     /// Returns whether a replica has sent a message within the last election timeout.
@@ -395,6 +422,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             ids.sort_unstable();
             ids
         };
+        // Only a leader knows the progress of the other members, so this is empty on other replicas.
         let peers = raft.prs().iter().filter(|(id, _)| is_leader && **id != self.config.id);
         RaftStatus {
             id: self.config.id,

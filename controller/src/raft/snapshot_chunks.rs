@@ -76,9 +76,11 @@ impl OutgoingSnapshot {
         if self.next > self.record.chunks {
             return Ok(None);
         }
-        let payload = match self.next.checked_sub(1) {
-            None => message::encode(&self.announcement),
-            Some(sequence) => self.source.chunk(sequence)?,
+        // On the wire, chunk 0 is the announcement. So chunk `n` is the store's chunk `n - 1`.
+        let payload = if self.next == 0 {
+            message::encode(&self.announcement)
+        } else {
+            self.source.chunk(self.next - 1)?
         };
         let chunk = encode_chunk(&Chunk {
             transfer: self.transfer,
@@ -156,6 +158,7 @@ pub struct ArrivedSnapshot {
     pub record: SnapshotRecord,
 }
 
+/// Snapshot that is being received.
 struct IncomingSnapshot {
     announcement: Message,
     record: SnapshotRecord,
@@ -167,6 +170,8 @@ struct IncomingSnapshot {
 /// Receives snapshots from peers, one at a time for each peer.
 pub struct SnapshotInbox<D> {
     store: Arc<D>,
+    /// Transfer in progress for each peer, by its id. Each has its own lock, so that writing one peer's chunk
+    /// does not block the others.
     peers: Mutex<HashMap<u64, Arc<Mutex<Option<IncomingSnapshot>>>>>,
 }
 
@@ -191,6 +196,8 @@ impl<D: Store> SnapshotInbox<D> {
         result
     }
 
+    /// Adds a chunk to `current`, which is the peer's transfer in progress. The chunk 0 starts a new
+    /// transfer, and aborts an incomplete one.
     fn accept_chunk(
         &self,
         current: &mut Option<IncomingSnapshot>,
@@ -200,44 +207,55 @@ impl<D: Store> SnapshotInbox<D> {
         let chunk = decode_chunk(bytes)?;
         if chunk.sequence == 0 {
             self.abort_transfer(current.take());
-            let announcement = message::decode_snapshot_announcement(chunk.payload)?;
-            if announcement.from != from {
-                return Err(MessageError::Inconsistent("its sender is not the authenticated peer").into());
-            }
-            let metadata = announcement.get_snapshot().get_metadata();
-            let record = SnapshotRecord {
-                // Identifies the chunks of this snapshot in the store.
-                snapshot_id: self.store.allocate_snapshot_id(),
-                index: metadata.index,
-                term: metadata.term,
-                conf_state: metadata.get_conf_state().clone(),
-                chunks: 0,
-                bytes: 0,
-            };
-            *current = Some(IncomingSnapshot { announcement, record, transfer: chunk.transfer, expected: 1 });
+            *current = Some(self.start_transfer(from, &chunk)?);
         } else {
             let found = chunk.sequence;
-            // Without a match, this transfer has not started, or was aborted.
-            let incoming = current.as_mut().filter(|incoming| incoming.transfer == chunk.transfer);
-            let incoming =
-                incoming.with_context(|| format!("received snapshot chunk {found} instead of 0"))?;
-            let expected = incoming.expected;
-            ensure!(found == expected, "received snapshot chunk {found} instead of {expected}");
-            let record = &mut incoming.record;
-            record.bytes += chunk.payload.len() as u64;
-            ensure!(
-                record.bytes <= MAX_SNAPSHOT_BYTES,
-                "the snapshot is larger than {MAX_SNAPSHOT_BYTES} bytes"
-            );
-            self.store.write_chunk(record.snapshot_id, record.chunks, chunk.payload)?;
-            record.chunks += 1;
-            incoming.expected += 1;
+            // If the chunk's transfer has not started or was aborted, only its first chunk is acceptable.
+            let incoming = current
+                .as_mut()
+                .filter(|incoming| incoming.transfer == chunk.transfer)
+                .with_context(|| format!("received snapshot chunk {found} instead of 0"))?;
+            self.store_chunk(incoming, &chunk)?;
         }
         let completed = if chunk.last { current.take() } else { None };
         Ok(completed
             .map(|incoming| ArrivedSnapshot { announcement: incoming.announcement, record: incoming.record }))
     }
 
+    /// Starts a transfer from its first chunk, which contains the announcement.
+    fn start_transfer(&self, from: u64, chunk: &Chunk<'_>) -> Result<IncomingSnapshot> {
+        let announcement = message::decode_snapshot_announcement(chunk.payload)?;
+        if announcement.from != from {
+            return Err(MessageError::Inconsistent("its sender is not the authenticated peer").into());
+        }
+        let metadata = announcement.get_snapshot().get_metadata();
+        let record = SnapshotRecord {
+            // Identifies the chunks of this snapshot in the store.
+            snapshot_id: self.store.allocate_snapshot_id(),
+            index: metadata.index,
+            term: metadata.term,
+            conf_state: metadata.get_conf_state().clone(),
+            chunks: 0,
+            bytes: 0,
+        };
+        Ok(IncomingSnapshot { announcement, record, transfer: chunk.transfer, expected: 1 })
+    }
+
+    /// Writes the next chunk of a transfer to the store.
+    fn store_chunk(&self, incoming: &mut IncomingSnapshot, chunk: &Chunk<'_>) -> Result<()> {
+        let found = chunk.sequence;
+        let expected = incoming.expected;
+        ensure!(found == expected, "received snapshot chunk {found} instead of {expected}");
+        let record = &mut incoming.record;
+        record.bytes += chunk.payload.len() as u64;
+        ensure!(record.bytes <= MAX_SNAPSHOT_BYTES, "the snapshot is larger than {MAX_SNAPSHOT_BYTES} bytes");
+        self.store.write_chunk(record.snapshot_id, record.chunks, chunk.payload)?;
+        record.chunks += 1;
+        incoming.expected += 1;
+        Ok(())
+    }
+
+    /// Deletes the chunks of an incomplete transfer, if there is one.
     fn abort_transfer(&self, incoming: Option<IncomingSnapshot>) {
         let Some(incoming) = incoming else { return };
         if let Err(error) = self.store.discard_snapshot(incoming.record.snapshot_id) {

@@ -1,4 +1,5 @@
-//! Starts the background work for snapshots: sending, creating and reading them.
+//! Starts the background work for Raft snapshots: sending, creating and reading them. Each piece of work
+//! reports its result to the driver, the thread that runs Raft, as an `Event`.
 
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -17,7 +18,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
             Ok(source) => source,
             Err(error) => {
                 tracing::error!(%error, peer, "cannot read the snapshot to send");
-                // The snapshot did not arrive, so raft-rs sends one again later.
+                // `false` reports that the snapshot has not arrived, so that raft-rs sends one again later.
                 self.core.report_snapshot(peer, false);
                 return;
             }
@@ -25,7 +26,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         self.last_transfer += 1;
         let events = self.events.clone();
         let report = Box::new(move |arrived| {
-            // The replica may have stopped.
+            // This fails only if the replica has stopped.
             let _ = events.send(Event::SnapshotSent { peer, arrived });
         });
         let SendSnapshot { announcement, record } = snapshot;
@@ -73,7 +74,7 @@ impl<S: StateMachine> SnapshotSource for CheckedSource<S> {
     fn chunk(&self, sequence: u32) -> Result<Vec<u8>, StoreError> {
         self.source.chunk(sequence).inspect_err(|error| {
             if error.is_data_loss() {
-                // The replica may have stopped.
+                // This fails only if the replica has stopped.
                 let _ = self.events.send(Event::SnapshotDamaged(self.snapshot_id));
             }
         })

@@ -1,4 +1,8 @@
-//! Applies committed entries to the state machine.
+//! Applies committed Raft entries to the state machine.
+//!
+//! Entries are applied in *rounds* of limited size. Between two rounds, the driver (the loop that runs this
+//! core) sends and receives messages. The reply to a proposal is held back until the state that results from
+//! its entry was published to readers (`publish` in `ready.rs`).
 
 use std::collections::VecDeque;
 
@@ -13,7 +17,7 @@ use crate::raft::reply::{Applied, ChangeError, Members, Reply};
 use crate::raft::state_machine::StateMachine;
 use crate::raft::storage::Store;
 
-/// Size of applied entries, in bytes, after which the driver gets a turn. A long backlog must not delay
+/// Size of applied entries, in bytes, after which a round ends, so that a long backlog does not delay
 /// messages.
 const MAX_ROUND_BYTES: usize = 512 << 10;
 /// Approximate memory that an entry needs besides its data, in bytes.
@@ -28,8 +32,9 @@ pub(super) enum PendingReply<T> {
 /// Committed entries that wait to be applied, and replies for applied ones.
 ///
 /// While a snapshot is being restored, which may take long, no entries are applied. The replica still accepts
-/// entries from the leader, because a quorum may need its acknowledgement. The entries are already durable,
-/// so the entries that exceed the size limit are read from the log again when it is their turn.
+/// entries from the leader, because a quorum may need its acknowledgement. So the queue can become long, and
+/// only its beginning is kept in memory, up to `limit`. The later entries, from `last_loaded + 1` to
+/// `last_committed`, are read from the log again when it is their turn.
 pub(super) struct ApplyQueue<T> {
     entries: VecDeque<Entry>,
     /// Size of `entries` in bytes.
@@ -40,6 +45,7 @@ pub(super) struct ApplyQueue<T> {
     last_loaded: u64,
     /// Index of the last committed entry.
     last_committed: u64,
+    /// Replies for applied entries that `send_replies` has not sent yet.
     replies: Vec<PendingReply<T>>,
     /// True if the round ended before all entries were applied.
     has_more: bool,
@@ -96,7 +102,7 @@ impl<T> ApplyQueue<T> {
         self.bytes
     }
 
-    /// Removes entries that a snapshot covers.
+    /// Removes all entries, because a snapshot from the leader replaces them.
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
@@ -125,8 +131,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         self.apply_queue.has_more
     }
 
-    /// Applies committed entries until the round is complete, or up to the first membership change that has
-    /// to wait for the disk.
+    /// Applies committed entries until the queue is empty, the round is full, or a membership change has to
+    /// wait for the disk.
     pub(super) fn apply_committed(&mut self) -> Result<(), CoreError> {
         self.apply_queue.has_more = false;
         if self.is_installing_snapshot() {
@@ -136,6 +142,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         loop {
             self.read_missing_entries()?;
             let Some(entry) = self.apply_queue.entries.front() else { break };
+            // The state machine can end the round too, if its commands have taken much work.
             if bytes >= MAX_ROUND_BYTES || self.machine.is_batch_full() {
                 self.apply_queue.has_more = true;
                 break;
@@ -144,14 +151,10 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             let index = entry.index;
             let changes_members = entry.entry_type != EntryType::EntryNormal as i32;
             if changes_members && index > self.pending_writes.durable_commit() {
-                // Continue when the commit index is durable. Otherwise a restart could bring back an older
-                // set of members, which could elect a second leader.
-                if index > self.pending_writes.requested_commit() {
-                    // No pending write contains this commit index, so write it alone.
-                    let batch = self.raw.store().batch();
-                    let commit = batch.hard_state.commit;
-                    self.push_write(PendingWrite { commit, ..PendingWrite::default() }, batch);
-                }
+                // A membership change is applied only after a commit index that covers it is durable.
+                // Otherwise a restart could bring back an older set of members, which could elect a second
+                // leader. A later round continues here.
+                self.write_commit_index(index);
                 break;
             }
             let Some(entry) = self.apply_queue.pop() else { break };
@@ -159,10 +162,21 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             self.apply(&entry)?;
             self.applied = index;
         }
+        // Tell raft-rs about the progress.
         if self.raw.raft.raft_log.applied < self.applied {
             self.raw.advance_apply_to(self.applied);
         }
         Ok(())
+    }
+
+    /// Makes sure that a pending write contains a commit index of at least `index`. If none does, requests a
+    /// write of only the hard state (term, vote and commit index).
+    fn write_commit_index(&mut self, index: u64) {
+        if index > self.pending_writes.requested_commit() {
+            let batch = self.raw.store().batch();
+            let commit = batch.hard_state.commit;
+            self.push_write(PendingWrite { commit, ..PendingWrite::default() }, batch);
+        }
     }
 
     /// Reads the next entries that were not kept in memory, if it is their turn.
@@ -171,27 +185,30 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let error = |reason| CoreError::Entry { index: low, reason };
         let fetched =
             self.raw.store().entries(low, high, MAX_ROUND_BYTES as u64, GetEntriesContext::empty(false));
-        self.check_reads()?;
+        self.check_log_errors()?;
         let fetched = fetched.map_err(|source| error(source.to_string()))?;
         if fetched.first().map(|entry| entry.index) != Some(low) {
             return Err(error("it is missing in the log".to_owned()));
         }
-        fetched.into_iter().for_each(|entry| self.apply_queue.push(entry));
+        for entry in fetched {
+            self.apply_queue.push(entry);
+        }
         Ok(())
     }
 
+    /// Applies one entry. If this replica has proposed it, also replies to the proposer or queues that reply.
     fn apply(&mut self, entry: &Entry) -> Result<(), CoreError> {
         let index = entry.index;
         let term = entry.term;
         let waiter = self.proposals.take(index, term);
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
-                // raft-rs replaces a membership change with an empty entry if another change is in progress.
-                // The state stays the same, so this reply need not wait until it is published.
+                // An empty entry changes nothing. But raft-rs also replaces a membership change with an empty
+                // entry if another change is in progress. There is no new state to publish, so the proposer
+                // is told at once.
                 if let Some(Waiter::Change(reply)) = waiter {
                     reply(Err(ChangeError::InProgress));
                 }
-                return Ok(());
             }
             EntryType::EntryNormal => {
                 let output = self
@@ -202,13 +219,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                     self.apply_queue
                         .defer_reply(PendingReply::Command(reply, Applied { index, term, output }));
                 }
-                return Ok(());
             }
-            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {}
-        }
-        let result = self.apply_change(index, &decode_change(entry)?);
-        if let Some(Waiter::Change(reply)) = waiter {
-            self.apply_queue.defer_reply(PendingReply::Change(reply, result));
+            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+                let result = self.apply_change(index, &decode_change(entry)?);
+                if let Some(Waiter::Change(reply)) = waiter {
+                    self.apply_queue.defer_reply(PendingReply::Change(reply, result));
+                }
+            }
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Handles a nearly full disk: rejects new changes before writing fails, and transfers leadership.
+//! Handles a nearly full disk under the Raft log: rejects new commands before writing fails, and transfers
+//! leadership.
 
 use ::raft::StateRole;
 
@@ -38,7 +39,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// and a leader transfers leadership to a voter that may have more space. Raft's own writes continue.
     pub fn set_disk_space(&mut self, space: Option<DiskSpace>) {
         let low = space.filter(DiskSpace::is_low);
-        match (low, self.disk_space.low) {
+        let previously_low = self.disk_space.low;
+        match (low, previously_low) {
             (Some(space), None) => {
                 let mib = space.free >> 20;
                 tracing::warn!(
@@ -50,8 +52,17 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             _ => {}
         }
         self.disk_space.low = low;
-        let leads = self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none();
-        if low.is_none() || !leads || self.now < self.disk_space.next_transfer {
+        if low.is_some() {
+            self.transfer_for_disk_space();
+        }
+    }
+
+    /// Transfers leadership to another voter, if this replica leads, is not transferring it already, and has
+    /// not tried that within `TRANSFER_INTERVAL_TICKS`.
+    fn transfer_for_disk_space(&mut self) {
+        let can_transfer =
+            self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none();
+        if !can_transfer || self.now < self.disk_space.next_transfer {
             return;
         }
         let Some(successor) = self.find_best_successor() else { return };

@@ -1,4 +1,5 @@
-//! Actions that a replica's core requests from its driver (in tests, from the simulation).
+//! Actions that a replica's core requests from its driver. The core makes Raft's decisions without I/O. The
+//! driver is the thread that does the I/O, or the simulation in tests.
 
 use ::raft::eraftpb::{ConfState, Message};
 
@@ -59,6 +60,7 @@ impl<S: StateMachine> RestoreJob<S> {
     pub fn run(self, store: &dyn Store) -> RestoreResult<S> {
         let index = self.record.index;
         let result = match read_snapshot(store, &self.record, self.decode) {
+            // The outer result is that of the store, and the inner one that of the state machine's decoder.
             Ok(Ok(state)) => Ok(state),
             Ok(Err(source)) => Err(CoreError::Restore { index, source }),
             Err(error) => Err(error.into()),

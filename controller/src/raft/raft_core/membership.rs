@@ -1,4 +1,4 @@
-//! Proposes and applies changes of the cluster's members.
+//! Proposes and applies changes of the members of the Raft group: its voters and learners.
 
 use ::raft::StateRole;
 use ::raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
@@ -17,7 +17,7 @@ pub enum MembershipRequest {
     AddLearner {
         /// Id of the learner.
         id: u64,
-        /// Data that every state machine receives with the member. The other changes have none.
+        /// Opaque data about the learner, such as its address, which every state machine receives.
         context: Vec<u8>,
     },
     /// Make a learner a voter.
@@ -48,6 +48,7 @@ impl MembershipRequest {
     }
 
     fn into_change(self) -> ConfChangeV2 {
+        // In raft-rs, adding a learner as a voter promotes it, and adding a voter as a learner demotes it.
         let (kind, node_id, context) = match self {
             Self::AddLearner { id, context } => (ConfChangeType::AddLearnerNode, id, context),
             Self::Promote { id } => (ConfChangeType::AddNode, id, Vec::new()),
@@ -84,29 +85,34 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
     }
 
+    /// Checks that this replica leads, that no other change is in progress, and that the request fits the
+    /// current members.
     fn check_change(&self, request: &MembershipRequest) -> Result<(), ChangeError> {
         self.check_can_propose()?;
+        // `voters_outgoing` is not empty during joint consensus.
         if self.raw.raft.has_pending_conf() || !self.members.voters_outgoing.is_empty() {
             return Err(ChangeError::InProgress);
         }
         let id = request.id();
-        let voter = self.members.voters.contains(&id);
-        let learner = self.members.learners.contains(&id);
+        let is_voter = self.members.voters.contains(&id);
+        let is_learner = self.members.learners.contains(&id);
         let reject = |reason: String| Err(ChangeError::Refused(reason));
         match request {
             _ if id == 0 => reject("controller ids start at 1".to_owned()),
-            MembershipRequest::AddLearner { .. } if voter => {
+            MembershipRequest::AddLearner { .. } if is_voter => {
                 reject(format!("controller {id} is already a voter"))
             }
-            MembershipRequest::Promote { .. } if !learner => {
+            MembershipRequest::Promote { .. } if !is_learner => {
                 reject(format!("controller {id} is not a learner"))
             }
-            MembershipRequest::Demote { .. } if !voter => reject(format!("controller {id} is not a voter")),
-            MembershipRequest::Remove { .. } if !voter && !learner => {
+            MembershipRequest::Demote { .. } if !is_voter => {
+                reject(format!("controller {id} is not a voter"))
+            }
+            MembershipRequest::Remove { .. } if !is_voter && !is_learner => {
                 reject(format!("controller {id} is not a member"))
             }
             MembershipRequest::Remove { .. } | MembershipRequest::Demote { .. }
-                if voter && self.members.voters.len() == 1 =>
+                if is_voter && self.members.voters.len() == 1 =>
             {
                 reject(format!("controller {id} is the only voter; promote another first"))
             }
@@ -114,6 +120,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
     }
 
+    /// Transfers leadership, because this leader is to be removed or demoted. The reply is always an error:
+    /// after a successful transfer it is `NotLeader`, so that the caller repeats its request at the new
+    /// leader.
     fn transfer_before_leaving(&mut self, reply: Reply<Result<Members, ChangeError>>) {
         let Some(successor) = self.find_best_successor() else {
             reply(Err(ChangeError::Refused(
@@ -122,16 +131,18 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             return;
         };
         let report_outcome = move |result: Result<(), TransferError>| {
-            reply(Err(match result {
-                Ok(()) => ProposeError::NotLeader { leader: Some(successor) }.into(),
+            let error = match result {
+                Ok(()) => ChangeError::Propose(ProposeError::NotLeader { leader: Some(successor) }),
                 Err(error) => ChangeError::Refused(error.to_string()),
-            }));
+            };
+            reply(Err(error));
         };
         self.transfer_leader(successor, Box::new(report_outcome));
     }
 
-    /// Returns the reachable voter with the most entries. The commit index that a voter knows counts first,
-    /// because a member that does not know of its promotion yet cannot take over.
+    /// Returns the reachable other voter that is best suited to take over leadership: the one that knows the
+    /// highest commit index, and among equals the one with the most entries. The commit index comes first,
+    /// because a member that does not know of its own promotion yet cannot take over.
     pub(super) fn find_best_successor(&self) -> Option<u64> {
         let progress = self.raw.raft.prs();
         let voters = self.members.voters.iter().filter(|id| **id != self.config.id);
@@ -163,10 +174,12 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Steps down if this leader was removed by a change that an earlier leader had proposed. raft-rs would
     /// otherwise use the leader's own progress, which no longer exists.
     fn step_down_if_removed(&mut self) {
-        if self.raw.raft.state != StateRole::Leader || self.raw.raft.promotable() {
+        let is_still_voter = self.raw.raft.promotable();
+        if self.raw.raft.state != StateRole::Leader || is_still_voter {
             return;
         }
         if let Some(successor) = self.find_best_successor() {
+            // Makes the successor start an election at once.
             self.raw.raft.send_timeout_now(successor);
         }
         let term = self.raw.raft.term;

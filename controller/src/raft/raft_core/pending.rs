@@ -1,4 +1,4 @@
-//! Tracks writes that are not durable yet, with the actions that wait for them.
+//! Tracks the writes to the Raft log that are not durable yet, with the actions that wait for them.
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,12 @@ use crate::raft::storage::SnapshotRecord;
 /// Pending write.
 #[derive(Debug, Default)]
 pub(super) struct PendingWrite {
+    /// Consecutive number, which `PendingWrites::push` assigns.
     pub(super) id: u64,
     /// Tick at which the write was requested.
     pub(super) requested_at: u64,
-    /// raft-rs's number of the newest `Ready` that the write covers.
+    /// Number of the newest `Ready` that the write covers. A `Ready` is a batch of output of raft-rs, which
+    /// has to be confirmed to raft-rs once it is durable.
     pub(super) ready: Option<u64>,
     /// Commit index that becomes durable with the write.
     pub(super) commit: u64,
@@ -44,6 +46,7 @@ impl PendingWrites {
         self.queue.is_empty()
     }
 
+    /// Queues a write under the next id, and returns that id.
     pub(super) fn push(&mut self, write: PendingWrite) -> u64 {
         let id = self.next_id;
         self.next_id += 1;

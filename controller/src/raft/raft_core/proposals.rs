@@ -1,4 +1,5 @@
-//! Tracks proposals until their entries are applied.
+//! Tracks the Raft proposals of this replica until their entries are applied, and reports failures to the
+//! proposers.
 
 use std::collections::VecDeque;
 
@@ -40,6 +41,7 @@ struct PendingProposal<T> {
 /// be applied, and with `Unknown` if it may still be applied.
 pub(super) struct Proposals<T> {
     waiting: VecDeque<PendingProposal<T>>,
+    /// True if some proposal may have a deadline. It saves `expire` a scan at each tick.
     has_deadlines: bool,
 }
 
@@ -52,21 +54,23 @@ impl<T> Default for Proposals<T> {
 impl<T> Proposals<T> {
     /// Adds a proposal for the entry at `index` in `term`.
     pub(super) fn register(&mut self, index: u64, term: u64, waiter: Waiter<T>) {
-        // Entries of an earlier term at these indexes were removed from this log. They may still be in
-        // another replica's log and be committed later, so their outcome is unknown.
+        // Proposals at `index` or later are from an earlier term, and their entries were removed from this
+        // log. Another replica may still have these entries and commit them later, so their outcome is
+        // unknown.
         let remaining_count = self.waiting.partition_point(|waiting| waiting.index < index);
-        for displaced in self.waiting.drain(remaining_count..) {
-            displaced.waiter.fail(ProposeError::Unknown);
+        for overwritten in self.waiting.drain(remaining_count..) {
+            overwritten.waiter.fail(ProposeError::Unknown);
         }
         self.waiting.push_back(PendingProposal { index, term, deadline: None, waiter });
     }
 
-    /// Returns the callback for an entry that is being applied. Earlier proposals and those for another entry
-    /// at this index fail, because their entries can no longer be committed.
+    /// Removes all proposals up to `index`, because the entry with this index and `term` is being applied.
+    /// Returns the callback of that entry. The other removed proposals fail, because their entries can no
+    /// longer be committed.
     pub(super) fn take(&mut self, index: u64, term: u64) -> Option<Waiter<T>> {
-        let passed = self.waiting.partition_point(|waiting| waiting.index <= index);
+        let covered_count = self.waiting.partition_point(|waiting| waiting.index <= index);
         let mut found = None;
-        for waiting in self.waiting.drain(..passed) {
+        for waiting in self.waiting.drain(..covered_count) {
             if waiting.index == index && waiting.term == term {
                 found = Some(waiting.waiter);
             } else {
@@ -78,14 +82,14 @@ impl<T> Proposals<T> {
 
     /// Fails proposals up to `index`, whose entries arrived in a snapshot. Their outcome is unknown.
     pub(super) fn fail_skipped(&mut self, index: u64) {
-        let passed = self.waiting.partition_point(|waiting| waiting.index <= index);
-        for skipped in self.waiting.drain(..passed) {
+        let covered_count = self.waiting.partition_point(|waiting| waiting.index <= index);
+        for skipped in self.waiting.drain(..covered_count) {
             skipped.waiter.fail(ProposeError::Unknown);
         }
     }
 
-    /// Sets a deadline for all proposals after leadership was lost. Most of their entries will still be
-    /// committed by the next leader.
+    /// Sets a deadline for all proposals that have none, after leadership was lost. They do not fail at once,
+    /// because the next leader will still commit most of their entries.
     pub(super) fn set_deadlines(&mut self, deadline: u64) {
         for waiting in &mut self.waiting {
             waiting.deadline.get_or_insert(deadline);
@@ -98,8 +102,9 @@ impl<T> Proposals<T> {
         if !self.has_deadlines {
             return;
         }
-        let remaining = VecDeque::with_capacity(self.waiting.len());
-        for waiting in std::mem::replace(&mut self.waiting, remaining) {
+        let empty = VecDeque::with_capacity(self.waiting.len());
+        let proposals = std::mem::replace(&mut self.waiting, empty);
+        for waiting in proposals {
             if waiting.deadline.is_some_and(|deadline| deadline <= now) {
                 waiting.waiter.fail(ProposeError::Unknown);
             } else {

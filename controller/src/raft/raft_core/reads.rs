@@ -16,6 +16,7 @@ use wharf_cluster::planted_bugs::{self, Bug};
 /// Largest number of reads that are not confirmed yet.
 const MAX_WAITING: usize = 1 << 16;
 
+/// A read whose caller waits for the reply.
 struct Reader {
     /// Tick at which the read fails.
     deadline: u64,
@@ -44,6 +45,7 @@ pub(super) struct Reads {
     sequence: u64,
     /// Current tick.
     now: u64,
+    /// Reads that wait for the next round.
     waiting: Vec<Reader>,
     /// Rounds without a response, oldest first.
     rounds: VecDeque<Round>,
@@ -52,7 +54,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// `election_ticks` is the election timeout. Reads wait for several of them, to survive an election.
+    /// `election_ticks` is the election timeout. A read fails only after four such timeouts, so that it
+    /// survives an election.
     pub(super) fn new(id: u64, incarnation: u64, election_ticks: u64) -> Self {
         Self { id, incarnation, timeout_ticks: 4 * election_ticks, ..Self::default() }
     }
@@ -71,14 +74,14 @@ impl Reads {
     /// Starts a round if reads need one, and there is a leader.
     pub(super) fn start<D: Store>(&mut self, raw: &mut RawNode<LogView<D>>) {
         let raft = &raw.raft;
-        if raft.leader_id == 0 || !self.needs_round(raft.leader_id) {
+        if raft.leader_id == ::raft::INVALID_ID || !self.needs_round(raft.leader_id) {
             return;
         }
         // A new leader does not know the commit index before it has committed an entry in its own term.
         if raft.state == StateRole::Leader && !raft.commit_to_current_term() {
             return;
         }
-        // Deliberate bug, which only tests activate.
+        // Deliberate bug, which only tests activate: reads are confirmed without asking a quorum.
         if planted_bugs::is_active(Bug::ReadUnconfirmed) {
             self.confirmed.push_back((raft.raft_log.committed, std::mem::take(&mut self.waiting)));
             return;
@@ -95,15 +98,18 @@ impl Reads {
         raw.read_index(context);
     }
 
-    /// Returns whether a round should start now.
+    /// Returns whether a round should start now. If no round is in progress, one starts as soon as a read
+    /// waits. If a round is in progress, another one starts:
+    ///
+    /// * at once if the leader has changed;
+    /// * after one tick if new reads wait (the delay lets many of them share the next round);
+    /// * otherwise after `retry_ticks`, because the request or its response may have been lost.
     fn needs_round(&self, leader: u64) -> bool {
         let Some(latest) = self.rounds.back() else { return !self.waiting.is_empty() };
-        // Messages can be lost, so a round is repeated after a quarter of the election timeout, and at least
-        // two ticks.
+        // `timeout_ticks` is four election timeouts, so this is a quarter of an election timeout.
         let retry_ticks = (self.timeout_ticks / 16).max(2);
-        // New reads wait for the end of a short round, so that many of them share the next one.
-        let ticks = if self.waiting.is_empty() { retry_ticks } else { 1 };
-        latest.leader != leader || latest.started_at + ticks <= self.now
+        let delay_ticks = if self.waiting.is_empty() { retry_ticks } else { 1 };
+        latest.leader != leader || latest.started_at + delay_ticks <= self.now
     }
 
     /// Returns an identifier of a round that is unique across restarts. A response to a round before a
@@ -139,7 +145,8 @@ impl Reads {
                 (reader.reply)(Err(ReadError::NoQuorum { leader }));
             }
         }
-        // A round without reads of its own matters only while an earlier one has some.
+        // Only the oldest rounds without reads are dropped. A later round without reads is kept, because its
+        // response also confirms the reads of earlier rounds.
         let unused_count = self.rounds.iter().take_while(|round| round.readers.is_empty()).count();
         self.rounds.drain(..unused_count);
     }

@@ -29,12 +29,14 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// # Errors
     /// When the replica cannot continue.
     pub fn poll(&mut self) -> Result<Effects<S>, CoreError> {
+        // Applying a membership change can produce a new `Ready`, so this repeats until raft-rs has no more
+        // output.
         loop {
             self.reads.start(&mut self.raw);
-            self.check_reads()?;
+            self.check_log_errors()?;
             while self.raw.has_ready() {
                 let ready = self.raw.ready();
-                self.check_reads()?;
+                self.check_log_errors()?;
                 self.process_ready(ready);
             }
             self.apply_committed()?;
@@ -50,12 +52,16 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         Ok(std::mem::take(&mut self.effects))
     }
 
-    /// Returns the error of a failed read from the log. Called before results of the read are used.
-    pub(super) fn check_reads(&self) -> Result<(), CoreError> {
+    /// Fails if reading from the log has failed since the last call. raft-rs would panic on such an error, so
+    /// `LogView` only records it. Call this before the results of a read are used.
+    pub(super) fn check_log_errors(&self) -> Result<(), CoreError> {
         self.raw.store().take_failure().map_or(Ok(()), |error| Err(error.into()))
     }
 
+    /// Handles one `Ready`: notes changes of the role, requests its write, sends or holds back its messages,
+    /// and queues its committed entries.
     fn process_ready(&mut self, mut ready: Ready) {
+        // The soft state (`ss`) is present if the role or the leader has changed.
         if let Some(state) = ready.ss() {
             if state.raft_state != StateRole::Leader {
                 // Pending proposals wait for their result until this deadline. Within four election timeouts,
@@ -69,19 +75,23 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         let ready_number = ready.number();
         let committed = ready.take_committed_entries();
+        // Messages that raft-rs allows to be sent before the write is durable, and those that must wait for
+        // it.
         let mut immediate = ready.take_messages();
         let deferred = ready.take_persisted_messages();
-        immediate.extend(self.create_sign_of_life(&deferred));
-        let write = self.stage_changes(&mut ready);
+        if let Some(sign_of_life) = self.create_sign_of_life(&deferred) {
+            immediate.push(sign_of_life);
+        }
+        let staged = self.stage_changes(&mut ready);
         self.raw.advance_append_async(ready);
-        match write {
+        match staged {
             Some((write, batch)) => {
                 self.push_write(PendingWrite { ready: Some(ready_number), ..write }, batch);
             }
             None => match self.pending_writes.last() {
-                // raft-rs expects a confirmation of each `Ready`. This one needs no write, so it is confirmed
-                // together with the previous write.
-                Some(write) => write.ready = Some(ready_number),
+                // raft-rs expects a confirmation of each `Ready`, in order. This one needs no write, so it is
+                // confirmed together with the previous write, or at once if no write is pending.
+                Some(previous) => previous.ready = Some(ready_number),
                 None => self.raw.on_persist_ready(ready_number),
             },
         }
@@ -97,13 +107,16 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         self.apply_queue.extend(committed);
     }
 
-    /// Returns a sign of life if the response to a heartbeat waits for a slow disk. Without one, a healthy
-    /// leader would step down. It is a copy of the response with `reject` set, and confirms neither an entry
-    /// nor a read.
+    /// Returns an extra message for the leader if the response to a heartbeat is held back by a slow write.
+    /// Without this sign of life, a healthy leader could miss its quorum and step down. If the write counts
+    /// as hung, no sign is sent.
+    ///
+    /// The sign is a copy of the response with `reject` set, by which `RaftCore::step` recognizes it on the
+    /// leader. It confirms neither an entry nor a read.
     fn create_sign_of_life(&self, deferred: &[Message]) -> Option<Message> {
         let waited = self.now - self.pending_writes.find_oldest_tick()?;
-        let is_slow =
-            (SLOW_WRITE_TICKS..HUNG_WRITE_TIMEOUTS * self.config.election_ticks as u64).contains(&waited);
+        let hung_ticks = HUNG_WRITE_TIMEOUTS * self.config.election_ticks as u64;
+        let is_slow = (SLOW_WRITE_TICKS..hung_ticks).contains(&waited);
         if !is_slow {
             return None;
         }
@@ -111,23 +124,26 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             deferred.iter().rfind(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse)?;
         let mut sign = response.clone();
         sign.reject = true;
+        // The context would name a read to confirm.
         sign.context.clear();
         Some(sign)
     }
 
-    /// Updates the log in memory and returns the changes to write, if there are any.
+    /// Updates the log in memory. If something has to be written, returns the bookkeeping for that write and
+    /// its data.
     fn stage_changes(&mut self, ready: &mut Ready) -> Option<(PendingWrite, Batch)> {
         let must_write = ready.must_sync();
         let entries = ready.take_entries();
         let snapshot = ready.snapshot().clone();
         let mut write = PendingWrite::default();
+        // The hard state (`hs`) is present if the term, the vote or the commit index has changed.
         if let Some(state) = ready.hs() {
             let view = self.raw.mut_store();
             let old = view.hard_state();
             write.new_term = old.term != state.term || old.vote != state.vote;
             view.set_hard_state(state.clone());
         }
-        // Deliberate bug, which only tests activate.
+        // Deliberate bug, which only tests activate: the replica can vote twice in a term.
         if planted_bugs::is_active(Bug::VoteForgotten) {
             self.raw.raft.vote = 0;
         }
@@ -137,7 +153,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         let mut batch = Batch::default();
         if !snapshot.is_empty() {
-            // raft-rs got this snapshot from `step_snapshot`, which has kept its record.
+            // A snapshot from the leader replaces the whole log. Its data is already in the store, and
+            // `step_snapshot` in `snapshots.rs` has kept the record that describes it.
             let record = self.snapshots.take_arrived(&snapshot);
             self.raw.mut_store().install(record.clone());
             self.apply_queue.clear();
@@ -155,11 +172,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         Some((write, batch))
     }
 
+    /// Asks the driver to write `batch`, and tracks `write` until the driver confirms it.
     pub(super) fn push_write(&mut self, write: PendingWrite, batch: Batch) {
         let id = self.pending_writes.push(PendingWrite { requested_at: self.now, ..write });
         self.effects.writes.push(Write { id, batch });
     }
 
+    /// Holds messages back until all pending writes are durable. Sends them at once if no write is pending.
     fn send_when_durable(&mut self, messages: Vec<Message>) {
         match self.pending_writes.last() {
             // Only tests activate this deliberate bug.
@@ -170,14 +189,16 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
     }
 
+    /// Passes messages to the driver. A message with a snapshot becomes a request to send the stored
+    /// snapshot.
     fn send(&mut self, messages: Vec<Message>) {
         for mut message in messages {
             if message.get_msg_type() != MessageType::MsgSnapshot {
                 self.effects.messages.push(message);
                 continue;
             }
-            // The snapshot's bytes stay on disk and are sent in chunks. In their place, the message has the
-            // snapshot's id in the store.
+            // The snapshot's bytes stay on disk and are sent in chunks. So `LogView` has given raft-rs only
+            // the snapshot's id in the store as its `data`. The id is removed from the message here.
             let snapshot_id = std::mem::take(&mut message.mut_snapshot().data);
             let to = message.to;
             let record = self.raw.store().snapshot_record();
@@ -186,7 +207,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                     let record = record.clone();
                     self.effects.snapshots.push(SendSnapshot { announcement: message, record });
                 }
-                // A newer snapshot has replaced this one.
+                // A newer snapshot has replaced this one. After the failure, raft-rs sends the newer one.
                 None => self.raw.report_snapshot(to, ::raft::SnapshotStatus::Failure),
             }
         }

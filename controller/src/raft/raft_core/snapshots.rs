@@ -1,4 +1,5 @@
-//! Creates, receives and restores snapshots. The slow work is done by jobs that the driver runs.
+//! Creates, receives and restores Raft snapshots. The slow work is described as *jobs*, which the driver (the
+//! loop that runs this core) executes on other threads.
 //!
 //! A replica creates its own snapshots to shorten its log: `start_snapshot` captures the state when enough
 //! has changed, a job writes it, and `finish_snapshot` removes old entries.
@@ -53,6 +54,7 @@ impl Snapshots {
         Self { bytes, ..Self::default() }
     }
 
+    /// Counts an applied entry towards the next snapshot.
     pub(super) fn count_entry(&mut self, entry: &Entry) {
         self.entries_since += 1;
         self.bytes_since += entry.encoded_len() as u64;
@@ -93,6 +95,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// As for [`RaftCore::step`].
     pub fn step_snapshot(&mut self, snapshot: ArrivedSnapshot) -> Result<(), StepError> {
         let ArrivedSnapshot { mut announcement, record } = snapshot;
+        // raft-rs gets the snapshot's id in the store in place of its bytes. `take_arrived` finds the record
+        // by this id.
         announcement.mut_snapshot().data = record.snapshot_id.to_le_bytes().to_vec();
         self.snapshots.arrived.push(record);
         self.step(announcement)
@@ -103,20 +107,14 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         if self.raw.store().take_snapshot_wanted() {
             self.snapshots.is_requested = true;
         }
-        let snapshots = &self.snapshots;
-        let policy = &self.config.snapshot;
-        let has_many_changes =
-            snapshots.entries_since >= policy.entries || snapshots.bytes_since >= policy.bytes;
-        // A large snapshot is replaced only after changes of at least half its size. That size says too
-        // little about a state of many similar objects, because they compress well.
-        let is_worth_it = snapshots.bytes_since.saturating_mul(2) >= snapshots.bytes
-            && snapshots.bytes_since >= self.machine.estimate_snapshot_cost();
-        let is_due = snapshots.is_requested || (has_many_changes && is_worth_it);
+        let is_due = self.snapshots.is_requested || self.has_enough_changes_for_snapshot();
+        // The stored snapshot may already contain everything that was applied.
         let is_covered = !self.raw.store().needs_snapshot_at(self.applied);
         if !is_due || is_covered {
             return;
         }
-        let must_wait = snapshots.building || self.now < snapshots.retry_at || self.is_installing_snapshot();
+        let must_wait =
+            self.snapshots.building || self.now < self.snapshots.retry_at || self.is_installing_snapshot();
         if must_wait {
             return;
         }
@@ -124,9 +122,25 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let at = LogPosition { index: self.applied, term };
         self.effects.snapshot_job =
             Some(SnapshotJob { at, members: self.members.clone(), encode: self.machine.snapshot() });
-        // Later entries count towards the next snapshot. The size of this one is set when it is complete.
-        self.snapshots.reset_counters(snapshots.bytes);
+        // Later entries count towards the next snapshot. The size of the previous snapshot is kept until
+        // `finish_snapshot` knows the new size.
+        let previous_bytes = self.snapshots.bytes;
+        self.snapshots.reset_counters(previous_bytes);
         self.snapshots.building = true;
+    }
+
+    /// Returns whether the entries since the last snapshot justify a new one.
+    fn has_enough_changes_for_snapshot(&self) -> bool {
+        let snapshots = &self.snapshots;
+        let policy = &self.config.snapshot;
+        let has_many_changes =
+            snapshots.entries_since >= policy.entries || snapshots.bytes_since >= policy.bytes;
+        // A large snapshot is expensive, so it is replaced only after changes of at least half its size. A
+        // state of many similar objects compresses well, and costs more than its size suggests. So the
+        // changes must also reach the state machine's own estimate of the cost.
+        let is_worth_the_cost = snapshots.bytes_since.saturating_mul(2) >= snapshots.bytes
+            && snapshots.bytes_since >= self.machine.estimate_snapshot_cost();
+        has_many_changes && is_worth_the_cost
     }
 
     /// Reports that the stored snapshot with this id is corrupt. It will be replaced with a new one.
@@ -137,7 +151,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
     }
 
-    /// Handles the result of creating a snapshot.
+    /// Handles the result of creating a snapshot. After a success, requests a write that makes it the current
+    /// snapshot and removes old entries from the log.
     pub fn finish_snapshot(&mut self, result: Result<SnapshotRecord, StoreError>) {
         self.snapshots.building = false;
         let record = match result {
@@ -156,8 +171,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         self.snapshots.bytes = record.bytes;
         let policy = &self.config.snapshot;
-        // Some entries before the snapshot are kept, so that a slightly slow follower needs no snapshot. This
-        // is the number of entries that fit into `tail_bytes`.
+        // Some entries before the snapshot are kept, so that a slightly slow follower needs no snapshot: at
+        // most `tail_entries`, and at most as many entries of average size as fit into `tail_bytes`.
         let fitting_entries = policy.tail_bytes.checked_div(self.snapshots.entry_bytes).unwrap_or(u64::MAX);
         let keep_from = (record.index + 1).saturating_sub(fitting_entries.min(policy.tail_entries));
         let compact = self.raw.mut_store().compact(record.clone(), keep_from);
@@ -191,9 +206,11 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// When the snapshot could not be read.
     pub fn finish_restore(&mut self, restored: RestoreResult<S>) -> Result<(), CoreError> {
         self.snapshots.restoring = false;
-        let was_read = |record: &mut SnapshotRecord| record.index == restored.index;
-        // A newer snapshot may have replaced this one while it was read.
-        let Some(record) = self.snapshots.installed.take_if(was_read) else { return Ok(()) };
+        // A newer snapshot may have been installed while this one was read. The result is then ignored, and
+        // `start_restore` reads the newer snapshot.
+        let Some(record) = self.snapshots.installed.take_if(|record| record.index == restored.index) else {
+            return Ok(());
+        };
         self.machine.restore(record.index, restored.result?);
         self.applied = record.index;
         self.raw.advance_apply_to(record.index);

@@ -1,4 +1,7 @@
-//! Transfers leadership to another replica.
+//! Transfers Raft leadership to another replica, the *successor*.
+//!
+//! raft-rs first lets the successor catch up, and then sends it `MsgTimeoutNow`, which makes it start an
+//! election at once. This file adds the reply to the caller, its timeout, and the repetition of that message.
 
 use ::raft::StateRole;
 use ::raft::eraftpb::{Message, MessageType};
@@ -24,13 +27,15 @@ impl Transfer {
         self.0.as_ref().map(|transfer| transfer.successor)
     }
 
-    /// Handles a change of the leader; 0 means that it is unknown.
+    /// Completes the transfer if `leader`, the id of the new leader, is the successor. 0 means that no leader
+    /// is known.
     pub(super) fn handle_leader_change(&mut self, leader: u64) {
         if let Some(completed) = self.0.take_if(|transfer| transfer.successor == leader) {
             (completed.reply)(Ok(()));
         }
     }
 
+    /// Fails the transfer if its deadline has passed.
     pub(super) fn expire(&mut self, now: u64) {
         if let Some(expired) = self.0.take_if(|transfer| transfer.deadline <= now) {
             (expired.reply)(Err(TransferError::TimedOut(expired.successor)));
@@ -39,15 +44,18 @@ impl Transfer {
 }
 
 impl<S: StateMachine, D: Store> RaftCore<S, D> {
-    /// Repeats the request to start an election (`MsgTimeoutNow`). The successor ignores it until it knows
+    /// Sends `MsgTimeoutNow` again during a transfer, once the successor has the whole log. Called at each
+    /// tick. The repetition is needed because a newly promoted successor ignores the message until it knows
     /// that it is a voter.
     pub(super) fn repeat_election_request(&mut self) {
         let raft = &mut self.raw.raft;
-        let Some(to) = raft.lead_transferee.filter(|to| self.transfer.successor() == Some(*to)) else {
+        let Some(to) = raft.lead_transferee else { return };
+        if self.transfer.successor() != Some(to) {
             return;
-        };
+        }
         let last = raft.raft_log.last_index();
-        if raft.prs().get(to).is_some_and(|progress| progress.matched == last) {
+        let has_whole_log = raft.prs().get(to).is_some_and(|progress| progress.matched == last);
+        if has_whole_log {
             raft.send_timeout_now(to);
         }
     }
@@ -82,9 +90,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             // raft-rs gives up after one election timeout. Allow another timeout for the first message of the
             // new leader.
             let deadline = self.now + 2 * self.config.election_ticks as u64;
-            if let Some(previous) =
-                self.transfer.0.replace(PendingTransfer { successor: to, deadline, reply })
-            {
+            let pending = PendingTransfer { successor: to, deadline, reply };
+            // Only one transfer can be in progress, so an earlier one fails.
+            if let Some(previous) = self.transfer.0.replace(pending) {
                 (previous.reply)(Err(TransferError::TimedOut(previous.successor)));
             }
         }
