@@ -25,10 +25,11 @@ const SUBSCRIBER_QUEUE: usize = 4096;
 /// Number of batches that a subscriber with an event filter may fall behind. It receives only the rare
 /// batches that match.
 const RARE_SUBSCRIBER_QUEUE: usize = 64;
-/// Number of events that ends a batch. Few bytes of a command can cause many, and each takes up to 50
-/// microseconds in a large cluster.
+/// Number of events that ends a batch. The size of commands is no measure of their work: a small command can
+/// cause many events, and each takes up to 50 microseconds in a large cluster.
 const MAX_BATCH_EVENTS: usize = 1000;
-/// Size of the entries, in bytes, that cost as much time as one task in a snapshot.
+/// Number of bytes of log entries that take as long to apply as one task takes to write to and read from a
+/// snapshot.
 const LOG_BYTES_PER_TASK: u64 = 128;
 
 /// Handle of the controller's replica.
@@ -65,7 +66,9 @@ pub enum Change {
 #[derive(Debug)]
 pub struct PublishedState {
     view: RwLock<View>,
+    /// Channel to the subscribers of all changes.
     changes: broadcast::Sender<Change>,
+    /// Subscribers with an event filter, each with its own channel.
     selective: Mutex<Vec<(EventFilter, broadcast::Sender<Change>)>>,
 }
 
@@ -104,9 +107,17 @@ impl PublishedState {
         let previous = std::mem::replace(&mut *self.view.write(), view);
         // Dropped after the lock is released: this can free a large part of the old state.
         drop(previous);
-        self.selective.lock().retain(|(is_relevant, subscriber)| match &change {
-            Change::Batch(batch) if !batch.events.iter().any(is_relevant) => subscriber.receiver_count() > 0,
-            _ => subscriber.send(change.clone()).is_ok(),
+        // Notifies the subscribers with a filter, and removes those whose receiver was dropped.
+        self.selective.lock().retain(|(is_relevant, subscriber)| {
+            let must_notify = match &change {
+                Change::Batch(batch) => batch.events.iter().any(is_relevant),
+                Change::Resync => true,
+            };
+            if must_notify {
+                subscriber.send(change.clone()).is_ok()
+            } else {
+                subscriber.receiver_count() > 0
+            }
         });
         // There may be no subscribers.
         let _ = self.changes.send(change);
@@ -180,7 +191,7 @@ impl StateMachine for Replica {
         // this replica would differ from them without it.
         let mut envelope =
             decode_command(command, self.max_feature_level).map_err(|error| ApplyError(error.to_string()))?;
-        // Deliberate bug, which only tests activate.
+        // Deliberate bug, which only tests activate: the result depends on how this replica batches commands.
         if planted_bugs::is_active(Bug::LocalTime) {
             envelope.at = envelope.at.plus_millis(self.events.len() as u64);
         }
@@ -225,7 +236,8 @@ impl StateMachine for Replica {
     }
 
     fn restore(&mut self, index: u64, state: State) {
-        // Includes the published state, so that `applied_batch` does not free it on this thread.
+        // `previous` also holds a reference to the published state, so that `applied_batch` does not free
+        // that state on this thread.
         let previous = (std::mem::replace(&mut self.state, state), self.published.view());
         self.events.clear();
         self.was_restored = true;

@@ -65,8 +65,8 @@ pub trait StateMachine: Send + 'static {
     /// from the others without the command.
     fn apply(&mut self, index: u64, term: u64, command: &[u8]) -> Result<Self::Output, ApplyError>;
 
-    /// Returns whether the commands since the last batch were so much work that the replica has to answer its
-    /// peers before it applies further ones.
+    /// Returns whether the commands since the last call of [`StateMachine::applied_batch`] have taken much
+    /// work. The replica then ends the batch, and answers its peers before it applies further commands.
     fn is_batch_full(&self) -> bool {
         false
     }
@@ -81,8 +81,9 @@ pub trait StateMachine: Send + 'static {
     /// The snapshot has to contain the members and their contexts.
     fn membership_changed(&mut self, index: u64, members: &ConfState, changed: &[MemberChange]);
 
-    /// Returns the size of the entries, in bytes, that take about as long to apply as this state takes to
-    /// write and read.
+    /// Estimates the cost of writing and reading a snapshot of this state. The unit is the number of bytes of
+    /// log entries that take about as long to apply. Regular snapshots wait until the log has grown by this
+    /// much.
     fn estimate_snapshot_cost(&self) -> u64 {
         0
     }

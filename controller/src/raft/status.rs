@@ -89,8 +89,8 @@ pub struct RaftStatus {
 }
 
 impl RaftStatus {
-    /// Returns whether `later` differs only in log indexes, free disk space and the progress of other
-    /// members.
+    /// Returns whether `later` differs at most in the values that change all the time: this replica's log
+    /// indexes, its free disk space, and the `matched` indexes of the other members.
     pub(super) fn has_only_progressed(&self, later: &Self) -> bool {
         let have_same_peers = self.peers.len() == later.peers.len()
             && self.peers.iter().zip(&later.peers).all(|((id, before), (later_id, now))| {

@@ -91,8 +91,8 @@ impl Batch {
 pub struct LoadedLog {
     /// Id of the replica that owns the store.
     pub id: u64,
-    /// Number of times that a replica was started from the store, including this one. Reads are numbered with
-    /// it, so that responses to reads from before a restart are ignored.
+    /// Number of times that a replica was started from the store, including this start. It is part of the id
+    /// of each linearizable read, so that responses to reads from before a restart are ignored.
     pub incarnation: u64,
     /// Term, vote and commit index.
     pub hard_state: HardState,

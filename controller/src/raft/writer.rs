@@ -1,4 +1,5 @@
-//! The thread that writes the log. It combines all queued writes into one transaction, and so into one fsync.
+//! The thread that writes the Raft log. It combines all queued writes into one transaction, and so into one
+//! fsync.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -33,6 +34,7 @@ pub(super) fn spawn<D: Store, S: StateMachine>(
 ) -> std::io::Result<(Sender<WriterRequest>, JoinHandle<()>)> {
     let (sender, receiver) = channel();
     let thread = helper_threads::spawn("raft-writer", events, move |events| {
+        // Only a failure produces a final event.
         run(&*store, &receiver, events).err().map(Event::WriteFailed)
     })?;
     Ok((sender, thread))
@@ -45,21 +47,21 @@ fn run<S: StateMachine>(
 ) -> Result<(), StoreError> {
     while let Ok(first) = requests.recv() {
         let mut batches = Vec::new();
-        let mut discard = Vec::new();
-        let mut last = None;
-        for item in std::iter::once(first).chain(std::iter::from_fn(|| requests.try_recv().ok())) {
+        let mut snapshots_to_discard = Vec::new();
+        let mut last_write_id = None;
+        for item in std::iter::once(first).chain(requests.try_iter()) {
             match item {
                 WriterRequest::Write(write) => {
-                    last = Some(write.id);
+                    last_write_id = Some(write.id);
                     batches.push(write.batch);
                 }
-                WriterRequest::Discard(snapshot_id) => discard.push(snapshot_id),
+                WriterRequest::Discard(snapshot_id) => snapshots_to_discard.push(snapshot_id),
             }
             if batches.len() >= MAX_BATCHES {
                 break;
             }
         }
-        if let Some(id) = last {
+        if let Some(id) = last_write_id {
             let started = Instant::now();
             store.persist(&batches)?;
             let duration = started.elapsed();
@@ -67,7 +69,7 @@ fn run<S: StateMachine>(
             // This confirms all writes up to `id`. Sending fails only while the driver is being dropped.
             let _ = events.send(Event::Persisted { id, duration });
         }
-        for snapshot_id in discard {
+        for snapshot_id in snapshots_to_discard {
             store.discard_snapshot(snapshot_id)?;
         }
     }

@@ -1,4 +1,7 @@
 //! Applies Dockerfile instructions that only change an image's config, for `wharf commit -c`.
+//!
+//! The changes are put into a generated Dockerfile after `FROM scratch`, which is then parsed and evaluated
+//! like that of a build. So change 1 is in line 2, and errors are converted back from line numbers.
 
 use thiserror::Error;
 use wharf_image::ImageConfig;
@@ -21,7 +24,7 @@ pub struct ChangeError {
 /// If a change is not an instruction, or changes more than the config.
 pub fn change_config(config: ImageConfig, changes: &[String]) -> Result<ImageConfig, ChangeError> {
     apply_changes(config, changes)
-        // Line 1 of the generated Dockerfile is `FROM scratch`, so change 1 is in line 2.
+        // An error without a line of its own, or in the line of `FROM`, is attributed to the first change.
         .map_err(|error| ChangeError { number: error.line.saturating_sub(1).max(1), message: error.message })
 }
 
@@ -42,6 +45,7 @@ fn apply_changes(config: ImageConfig, changes: &[String]) -> Result<ImageConfig,
     let [stage] = graph.stages.as_slice() else {
         return Err(DockerfileError::new(2, "FROM is not allowed: changes can only affect the config"));
     };
+    // Evaluates the only stage, which has the index 0, starting from the image's config.
     let mut evaluation = Evaluation::with_config(&graph, 0, config);
     for located in &stage.instructions {
         if matches!(located.instruction, Instruction::Maintainer(_)) {

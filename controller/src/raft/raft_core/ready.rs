@@ -52,8 +52,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         Ok(std::mem::take(&mut self.effects))
     }
 
-    /// Fails if reading from the log has failed since the last call. raft-rs would panic on such an error, so
-    /// `LogView` only records it. Call this before the results of a read are used.
+    /// Fails if reading from the log has failed since the last call. raft-rs cannot pass such an error on, so
+    /// `LogView` records it. Call this before anything that was read from the log is used.
     pub(super) fn check_log_errors(&self) -> Result<(), CoreError> {
         self.raw.store().take_failure().map_or(Ok(()), |error| Err(error.into()))
     }

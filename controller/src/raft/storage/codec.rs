@@ -21,7 +21,8 @@ pub struct EncodedEntry {
     pub bytes: Vec<u8>,
 }
 
-/// Returns the checksum of `key` and of the contents that `write` appends, followed by these contents.
+/// Returns a checksum of four bytes, followed by the contents that `write` appends. The checksum covers `key`
+/// and the contents. `payload_len` is the expected length of the contents.
 fn add_checksum(key: &[u8], payload_len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + payload_len);
     bytes.extend_from_slice(&[0; 4]);
@@ -118,6 +119,7 @@ pub(super) fn decode_position(payload: &[u8]) -> Result<LogPosition, StoreError>
     }
 }
 
+/// Encodes the record of a snapshot: five numbers of eight bytes, and then its members as protobuf.
 pub(super) fn encode_snapshot(record: &SnapshotRecord) -> Vec<u8> {
     let mut bytes = Vec::new();
     for number in [record.snapshot_id, record.index, record.term, u64::from(record.chunks), record.bytes] {
@@ -141,6 +143,7 @@ pub(super) fn decode_snapshot(payload: &[u8]) -> Result<SnapshotRecord, StoreErr
     read().ok_or_else(|| StoreError::Corrupted("the snapshot record cannot be decoded".into()))
 }
 
+/// Reads numbers from the front of a slice, and keeps the rest.
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {

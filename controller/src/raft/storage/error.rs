@@ -59,7 +59,8 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Creates the error for a log that cannot be opened.
+    /// Creates the error for a log that cannot be opened. A full disk or a corrupt file keeps its more
+    /// specific variant.
     pub(super) fn open(path: &Path, source: io::Error) -> Self {
         match Self::disk(path, source) {
             Self::Disk { path, source } => Self::Open { path, source },

@@ -1,12 +1,21 @@
-//! Journal at the start of the log file, which makes small changes durable before the database has them.
+//! Journal at the start of the Raft log's file, which makes small changes durable before the database has
+//! them.
 //!
-//! To commit one small entry, the `redb` database writes nine separate pages, which takes longer than one
-//! write. The journal appends a single record. When a record no longer fits, one transaction stores all of
-//! them and the number of the next epoch in the database. Records of older epochs are ignored, so they need
-//! not be erased. When the log is opened, the database also stores the records of the current epoch.
+//! To commit one small entry, the `redb` database writes nine separate pages. The journal appends a single
+//! record instead, which is faster. When a record no longer fits, one transaction stores the content of all
+//! records in the database, and the journal is filled again from its start. The same happens when the log is
+//! opened.
 //!
-//! An incomplete record was torn by a crash and never acknowledged. But if a complete record of the same
-//! epoch follows, the incomplete one was complete earlier, and the disk has corrupted it.
+//! Each such filling of the journal is an *epoch*. The database stores the number of the current epoch, and
+//! each record has the number of its own. Records of older epochs are ignored, so they need not be erased.
+//!
+//! ```text
+//! file:     MAGIC, zeros up to 4 KiB | records, up to 256 KiB | database
+//! record:   crc32 u32 | payload length u32 | epoch u64 | sequence u64 | payload | padding to 8 bytes
+//! payload:  hard state, then for each batch: number of entries u32, and index, term and bytes of each entry
+//! ```
+//!
+//! Numbers are little endian. The checksum covers the rest of the header and the payload.
 
 use std::io;
 use std::ops::{Bound, Range};
@@ -45,8 +54,12 @@ pub(super) fn detect_or_create(file: &SharedFile) -> io::Result<bool> {
         file.sync_data()?;
         return Ok(true);
     }
+    if file.len()? < JOURNAL_BYTES {
+        return Ok(false);
+    }
     let mut magic = [0; MAGIC.len()];
-    Ok(file.len()? >= JOURNAL_BYTES && file.read(0, &mut magic).map(|()| magic == *MAGIC)?)
+    file.read(0, &mut magic)?;
+    Ok(magic == *MAGIC)
 }
 
 /// Reads the batches (atomic changes of the log) of an epoch, which the database does not have yet.
@@ -63,21 +76,27 @@ pub(super) fn read(file: &SharedFile, epoch: u64) -> Result<Vec<Batch>, StoreErr
         at += record_size(record.payload.len());
         sequence += 1;
     }
+    // There is no valid record with the number `sequence`. Either it was never written, or a crash has torn
+    // it before it was acknowledged; both are harmless. But if a later record of this epoch exists, the
+    // record was complete once, and the disk has corrupted it. Its length cannot be trusted, so the search
+    // tries each aligned offset.
     let offsets = list_used_blocks(&area, at).flat_map(|block| block.step_by(RECORD_ALIGNMENT));
-    let mut later = offsets.filter_map(|at| Record::read_at(&area, at, epoch));
-    if later.any(|record| record.sequence > sequence) {
+    let mut later_records = offsets.filter_map(|offset| Record::read_at(&area, offset, epoch));
+    if later_records.any(|record| record.sequence > sequence) {
         return Err(StoreError::Corrupted(format!("record {sequence} of the journal has a wrong checksum")));
     }
     Ok(batches)
 }
 
-/// Returns the ranges of the area after `start` in which records can begin. The parts that were never written
-/// contain only zeros, and are usually most of the journal. A record does not begin with zeros, because its
-/// length is not 0.
+/// Divides the area after `start` into blocks of 4 KiB, and returns the ranges of the blocks that are not all
+/// zeros.
+///
+/// No record can begin in the other blocks, because the length in its first bytes is not 0. Skipping them
+/// saves time, because most of the journal was usually never written.
 fn list_used_blocks(area: &[u8], start: usize) -> impl Iterator<Item = Range<usize>> {
     static ZEROS: [u8; 4096] = [0; 4096];
-    let blocks = (start..area.len()).step_by(ZEROS.len());
-    let blocks = blocks.map(|block| block..area.len().min(block + ZEROS.len()));
+    let block_starts = (start..area.len()).step_by(ZEROS.len());
+    let blocks = block_starts.map(|block_start| block_start..area.len().min(block_start + ZEROS.len()));
     blocks.filter(|block| area.get(block.clone()) != ZEROS.get(..block.len()))
 }
 
@@ -155,8 +174,8 @@ fn record_size(payload_size: usize) -> usize {
     (HEADER_BYTES + payload_size).next_multiple_of(RECORD_ALIGNMENT)
 }
 
-/// Encodes a record with padding. Of the hard states, the record contains only the hard state of the last
-/// batch, which replaces the others.
+/// Encodes a record with padding. It contains only the hard state of the last batch, because that replaces
+/// the hard states of the earlier batches.
 fn encode(batches: &[Batch], epoch: u64, sequence: u64) -> Vec<u8> {
     let hard_state =
         batches.last().map(|batch| codec::encode_hard_state(&batch.hard_state)).unwrap_or_default();
@@ -170,6 +189,7 @@ fn encode(batches: &[Batch], epoch: u64, sequence: u64) -> Vec<u8> {
             put_bytes(&mut record, &entry.bytes);
         }
     }
+    // Fill in the header, now that the payload is known.
     let length = (record.len() - HEADER_BYTES) as u32;
     record[4..8].copy_from_slice(&length.to_le_bytes());
     record[8..16].copy_from_slice(&epoch.to_le_bytes());
@@ -180,6 +200,7 @@ fn encode(batches: &[Batch], epoch: u64, sequence: u64) -> Vec<u8> {
     record
 }
 
+/// Appends the length of `bytes` as a `u32`, and then `bytes`. `take_bytes` reads this.
 fn put_bytes(record: &mut Vec<u8>, bytes: &[u8]) {
     record.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     record.extend_from_slice(bytes);
@@ -194,7 +215,8 @@ struct Record<'a> {
 impl<'a> Record<'a> {
     /// Returns the record at `at`, if it is complete and belongs to this epoch.
     fn read_at(area: &'a [u8], at: usize, epoch: u64) -> Option<Self> {
-        // Check the epoch first: this function is called for thousands of offsets.
+        // The epoch is in the bytes 8 to 15. It is checked first, because this function is called for
+        // thousands of offsets.
         if area.get(at + 8..at + 16)? != epoch.to_le_bytes() {
             return None;
         }

@@ -1,4 +1,7 @@
-//! Reads the log at start, and verifies all checksums and the order of the entries.
+//! Reads the Raft log from its database at start, and verifies all checksums and the order of the entries.
+//!
+//! The database has a table of `entries` by log index, and a table of `records`: single values by name, such
+//! as the hard state (term, vote and commit index).
 
 use std::collections::VecDeque;
 
@@ -80,8 +83,8 @@ pub(super) fn load(
     })
 }
 
-/// Check of the entries in their order. It keeps the newest ones, up to `cache_bytes`, for the cache of the
-/// replica.
+/// State of the pass that checks all entries in their order. It keeps the newest entries, up to
+/// `cache_bytes`, for the cache of the replica.
 struct Scan {
     /// Position of the last entry that was checked.
     last: LogPosition,

@@ -23,7 +23,8 @@ pub(super) struct MemoryOverlay<F> {
 struct Changes {
     /// Current length, including changes.
     length: u64,
-    /// Number of bytes at the start of the file that are still valid where no block replaces them.
+    /// Number of bytes at the start of the real file that are still valid, except where a block replaces
+    /// them. It shrinks when the overlay is truncated.
     unchanged_length: u64,
     /// Changed blocks by offset.
     blocks: BTreeMap<u64, Vec<u8>>,
@@ -56,12 +57,16 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
         if end > changes.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        // Read the real file, and then copy the changed blocks over the result.
         self.read_unchanged(&changes, offset, out)?;
-        for (start, block) in changes.blocks.range(offset - offset % BLOCK_BYTES..end) {
-            let from = offset.max(*start);
-            let to = end.min(start + BLOCK_BYTES);
-            let target = (from - offset) as usize..(to - offset) as usize;
-            out[target].copy_from_slice(&block[(from - start) as usize..(to - start) as usize]);
+        let first_block_start = offset - offset % BLOCK_BYTES;
+        for (block_start, block) in changes.blocks.range(first_block_start..end) {
+            // File offsets of the part that is both in the block and in the requested range.
+            let from = offset.max(*block_start);
+            let to = end.min(block_start + BLOCK_BYTES);
+            let range_in_out = (from - offset) as usize..(to - offset) as usize;
+            let range_in_block = (from - block_start) as usize..(to - block_start) as usize;
+            out[range_in_out].copy_from_slice(&block[range_in_block]);
         }
         Ok(())
     }
@@ -69,7 +74,8 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
     fn set_len(&self, length: u64) -> io::Result<()> {
         let mut changes = self.changes.lock();
         if length < changes.length {
-            // Bytes after the new end must be zero if the file grows again.
+            // Bytes after the new end must be zero if the file grows again. So the real file's bytes there
+            // become invalid, blocks that start there are dropped, and the rest of the last block is cleared.
             changes.unchanged_length = changes.unchanged_length.min(length);
             drop(changes.blocks.split_off(&length));
             if let Some((start, last_block)) = changes.blocks.iter_mut().next_back() {
@@ -89,6 +95,8 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
         let mut changes = self.changes.lock();
         let mut offset = offset;
         let mut data = data;
+        // Each round writes the part of `data` that falls into one block. A block is copied from the file
+        // when it first changes.
         while !data.is_empty() {
             let start = offset - offset % BLOCK_BYTES;
             if !changes.blocks.contains_key(&start) {

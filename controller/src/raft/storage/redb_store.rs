@@ -1,14 +1,17 @@
-//! Stores the log on a real disk: a journal of the newest small changes and a `redb` database, in the same
-//! file.
+//! Stores the Raft log on a real disk, in one file with two parts: a journal and a `redb` database.
 //!
-//! Every durable change is one journal record or one write transaction, and costs one fdatasync.
+//! A small change is appended to the journal (`journal.rs`), which is faster than a transaction. Any other
+//! change is a write transaction, which also moves the journal's content to the database and empties the
+//! journal. Each emptying starts a new *epoch*, whose number the database stores, so that the journal's older
+//! records are ignored. Either way, a durable change costs one fdatasync.
 //!
 //! redb verifies its own pages when the file is opened. In addition, each entry, chunk and record has its own
 //! checksum, which also detects pages that were corrupted before redb wrote them.
 //!
 //! A commit that was torn by a crash is dropped at the next start: its pages fail redb's checksums, and the
-//! previous commit is used. Corruption of pages that only the last commit before a crash has written looks
-//! the same. The leader then rejects the replica, because its log is shorter than what it had acknowledged.
+//! previous commit is used. If the disk corrupts the pages of the last complete commit before a crash, this
+//! store cannot tell the difference, and drops that commit too. The loss shows when the leader contacts the
+//! replica, because its log is shorter than what it had acknowledged.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -44,6 +47,7 @@ pub(super) const ID: &str = "id";
 pub(super) const INCARNATION: &str = "incarnation";
 pub(super) const HARD_STATE: &str = "hard-state";
 pub(super) const SNAPSHOT: &str = "snapshot";
+/// Position of the last entry that was deleted from the start of the log.
 pub(super) const COMPACTED: &str = "compacted";
 /// Epoch of the journal records that the database does not have yet.
 const JOURNAL: &str = "journal";
@@ -149,36 +153,43 @@ impl LogStore {
         })
     }
 
-    /// Creates the tables, checks the format, stores the batches that only the journal has, and deletes
-    /// unused snapshots. `journal` is the file, if it has a journal.
+    /// Prepares a newly opened file in one transaction: checks the format, creates missing tables, deletes
+    /// unused snapshots, and moves the journal's content to the database. `journal` is the file, or `None` if
+    /// it has no journal.
     fn prepare(&self, journal: Option<&SharedFile>) -> Result<(), StoreError> {
-        let epoch = self.transact(Durability::Immediate, |txn| {
+        let new_epoch = self.transact(Durability::Immediate, |txn| {
             let mut records = txn.open_table(RECORDS).map_err(database_error)?;
             match load::read_number(&records, FORMAT)? {
                 None => put_number(&mut records, FORMAT, FORMAT_VERSION)?,
                 Some(FORMAT_VERSION) => {}
                 Some(found) => return Err(StoreError::Format { found, known: FORMAT_VERSION }),
             }
+            // Opening a table creates it.
             txn.open_table(ENTRIES).map_err(database_error)?;
+            // Snapshot ids start at 1, so 0 stands for no snapshot.
             let current_snapshot_id =
                 load::read_snapshot_record(&records)?.map_or(0, |record| record.snapshot_id);
-            let mut chunks = txn.open_table(CHUNKS).map_err(database_error)?;
-            let last = chunks.last().map_err(database_error)?.map_or(0, |(key, _)| key.value().0);
-            self.next_snapshot_id.store(last.max(current_snapshot_id) + 1, Ordering::Relaxed);
-            chunks
-                .retain(|(snapshot_id, _), _| snapshot_id == current_snapshot_id)
-                .map_err(database_error)?;
-            let epoch = load::read_number(&records, JOURNAL)?.unwrap_or(0);
-            put_number(&mut records, JOURNAL, epoch + 1)?;
-            // `apply_batches` opens these tables again, and a table cannot be open twice.
-            drop((records, chunks));
+            self.prepare_chunks(txn, current_snapshot_id)?;
+            let old_epoch = load::read_number(&records, JOURNAL)?.unwrap_or(0);
+            put_number(&mut records, JOURNAL, old_epoch + 1)?;
+            // `apply_batches` opens this table again, and a table cannot be open twice.
+            drop(records);
             if let Some(file) = journal {
-                apply_batches(txn, &journal::read(file, epoch)?)?;
+                apply_batches(txn, &journal::read(file, old_epoch)?)?;
             }
-            Ok(epoch + 1)
+            Ok(old_epoch + 1)
         })?;
-        self.journal.lock().start_epoch(epoch);
+        self.journal.lock().start_epoch(new_epoch);
         Ok(())
+    }
+
+    /// Chooses the next snapshot id, and deletes the chunks of all snapshots except the current one. Such
+    /// chunks remain when a controller stops while it creates or receives a snapshot.
+    fn prepare_chunks(&self, txn: &WriteTransaction, current_snapshot_id: u64) -> Result<(), StoreError> {
+        let mut chunks = txn.open_table(CHUNKS).map_err(database_error)?;
+        let highest_id = chunks.last().map_err(database_error)?.map_or(0, |(key, _)| key.value().0);
+        self.next_snapshot_id.store(highest_id.max(current_snapshot_id) + 1, Ordering::Relaxed);
+        chunks.retain(|(snapshot_id, _), _| snapshot_id == current_snapshot_id).map_err(database_error)
     }
 
     /// Commits the batches in the journal, then `batches`, to the database, and empties the journal.
@@ -241,8 +252,8 @@ impl LogStore {
         let _ = self.failure.set((source.raw_os_error(), source.to_string()));
     }
 
-    /// Adds the file name to an error, and the cause if the database only reports that an earlier operation
-    /// failed.
+    /// Adds the file name to an error, and remembers the first I/O error. If the database only reports that
+    /// an earlier operation has failed, returns that first error instead.
     fn describe_error(&self, error: StoreError) -> StoreError {
         if let StoreError::Database(error) = &error {
             match &**error {
@@ -258,6 +269,7 @@ impl LogStore {
         error.in_file(&self.path)
     }
 
+    /// Implements [`Store::entries`] for entries that are in the database.
     fn read_entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
         let txn = self.db.begin_read().map_err(database_error)?;
         let table = txn.open_table(ENTRIES).map_err(database_error)?;
@@ -269,7 +281,9 @@ impl LogStore {
             if bytes > max_bytes && !entries.is_empty() {
                 return Ok(entries);
             }
-            if index.value() != low + entries.len() as u64 {
+            let expected_index = low + entries.len() as u64;
+            if index.value() != expected_index {
+                // The log has a gap, which is reported below.
                 break;
             }
             entries.push(codec::decode_entry(index.value(), value.value())?);
@@ -338,6 +352,7 @@ impl Store for LogStore {
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
+        // Entries are only read from the database, so requested entries in the journal are moved there first.
         if self.first_in_journal.load(Ordering::SeqCst) < high {
             self.flush_journal()?;
         }
@@ -349,8 +364,8 @@ impl Store for LogStore {
     }
 
     fn write_chunk(&self, snapshot_id: u64, sequence: u32, data: &[u8]) -> Result<(), StoreError> {
-        // The batch that refers to the snapshot makes the chunk durable. One fsync for each chunk would delay
-        // other writes to the log.
+        // No fsync here, because one for each chunk would delay other writes to the log. The chunk becomes
+        // durable with the later batch that refers to the snapshot.
         self.write(Durability::None, |txn| {
             let mut chunks = txn.open_table(CHUNKS).map_err(database_error)?;
             let bytes = codec::encode_chunk(snapshot_id, sequence, data);
@@ -413,6 +428,8 @@ impl SnapshotSource for StoredSnapshot {
     }
 }
 
+/// Writes batches to the database in order. Only the hard state of the last batch is stored, because it
+/// replaces the others.
 fn apply_batches(txn: &WriteTransaction, batches: &[Batch]) -> Result<(), StoreError> {
     let mut records = txn.open_table(RECORDS).map_err(database_error)?;
     let mut entries = txn.open_table(ENTRIES).map_err(database_error)?;
@@ -471,11 +488,15 @@ fn create_file(path: &Path, to_error: impl Fn(io::Error) -> StoreError) -> Resul
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(true).mode(0o600);
     let file = options.open(temporary_path).map_err(&to_error)?;
+    // Opening the store initializes the file and consumes its handle. This second handle is for the fsync
+    // afterwards.
     let file_clone = file.try_clone().map_err(&to_error)?;
     drop(LogStore::open_on(temporary_path, FileBackend::new(file).map_err(database_error)?)?);
     let finish = || {
         file_clone.sync_all()?;
         fs::rename(temporary_path, path)?;
+        // The rename is durable only after an fsync of the directory. The parent of a bare file name is
+        // empty.
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
     };

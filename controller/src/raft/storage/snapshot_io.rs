@@ -20,6 +20,7 @@ pub fn write_snapshot(
     let snapshot_id = store.allocate_snapshot_id();
     let mut writer =
         ChunkWriter { store, snapshot_id, chunks: 0, bytes: 0, buffer: Vec::new(), failure: None };
+    // `store_chunk` writes the last chunk, which is still in the buffer.
     match encode(&mut writer).and_then(|()| writer.store_chunk()) {
         Ok(()) => {
             let ChunkWriter { chunks, bytes, .. } = writer;
@@ -99,7 +100,9 @@ pub fn read_snapshot<T>(
 struct ChunkReader<'a> {
     source: Box<dyn SnapshotSource>,
     record: &'a SnapshotRecord,
+    /// Number of the next chunk to read.
     next: u32,
+    /// Total size of the chunks that were read so far.
     bytes: u64,
     chunk: Vec<u8>,
     /// Number of bytes of the chunk that the decoder has read.

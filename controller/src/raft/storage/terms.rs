@@ -18,8 +18,10 @@ impl TermRuns {
 
     /// Returns the term at `index`, which must be inside the log.
     pub(crate) fn get(&self, index: u64) -> Option<u64> {
-        let after = self.runs.partition_point(|(first, _)| *first <= index);
-        after.checked_sub(1).and_then(|run| self.runs.get(run)).map(|(_, term)| *term)
+        // The entry belongs to the last run that starts at or before `index`.
+        let started_runs = self.runs.partition_point(|(first, _)| *first <= index);
+        let (_, term) = self.runs.get(started_runs.checked_sub(1)?)?;
+        Some(*term)
     }
 
     /// Appends the next entry.
@@ -39,11 +41,12 @@ impl TermRuns {
     /// Removes the entries up to and including `index`. If no entry remains, the last run stays, and the next
     /// entry continues or replaces it.
     pub(crate) fn compact(&mut self, index: u64) {
+        // The first run is no longer needed if the second one starts at or before the first remaining entry.
         while self.runs.get(1).is_some_and(|(first, _)| *first <= index + 1) {
             self.runs.pop_front();
         }
-        if let Some(front) = self.runs.front_mut() {
-            front.0 = front.0.max(index + 1);
+        if let Some((first, _)) = self.runs.front_mut() {
+            *first = (*first).max(index + 1);
         }
     }
 

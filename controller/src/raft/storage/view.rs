@@ -1,5 +1,8 @@
-//! The log as raft-rs sees it: the newest entries are in memory, older ones on disk. Entries that are still
-//! being written count as present.
+//! The log as raft-rs sees it: the newest entries are in memory, older ones on disk.
+//!
+//! This view never writes. `RaftCore` changes it at once, and has the same change written to the store in the
+//! background. So entries that are still being written count as present, and stay in the cache until they are
+//! durable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -120,7 +123,11 @@ impl<D: Store> LogView<D> {
     /// before.
     pub(crate) fn mark_snapshot_damaged(&mut self, snapshot_id: u64) -> bool {
         let is_current = self.snapshot.as_ref().is_some_and(|record| record.snapshot_id == snapshot_id);
-        is_current && !std::mem::replace(&mut self.is_snapshot_damaged, true)
+        if !is_current || self.is_snapshot_damaged {
+            return false;
+        }
+        self.is_snapshot_damaged = true;
+        true
     }
 
     /// Returns whether a new snapshot at `index` would be newer than the current one, or replace a corrupt
@@ -130,8 +137,8 @@ impl<D: Store> LogView<D> {
         index > current || (self.is_snapshot_damaged && index == current)
     }
 
-    /// Sets a new local snapshot and compacts the log, so that it starts at `keep_from` or earlier. Returns
-    /// the new start position if it changed.
+    /// Sets a snapshot that this replica has created, and removes the entries before `keep_from`. Returns the
+    /// position of the last removed entry, or `None` if no entry was removed.
     pub(crate) fn compact(&mut self, record: SnapshotRecord, keep_from: u64) -> Option<LogPosition> {
         debug_assert!(record.index <= self.last_index);
         self.snapshot = Some(record);
@@ -149,10 +156,11 @@ impl<D: Store> LogView<D> {
         Some(self.compacted)
     }
 
-    /// Removes durable entries, those before `undurable`, from a cache that exceeds its limit.
-    pub(crate) fn evict(&mut self, undurable: u64) {
+    /// Shrinks the cache to its limit, oldest entries first. Entries from the index `first_undurable` on are
+    /// kept, because they are not on the disk yet.
+    pub(crate) fn evict(&mut self, first_undurable: u64) {
         while self.cached_bytes > self.cache_limit
-            && self.cache.front().is_some_and(|entry| entry.index < undurable)
+            && self.cache.front().is_some_and(|entry| entry.index < first_undurable)
         {
             self.pop(VecDeque::pop_front);
         }
@@ -176,6 +184,8 @@ impl<D: Store> ::raft::Storage for LogView<D> {
         Ok(RaftState::new(self.hard_state.clone(), self.start_conf_state.clone()))
     }
 
+    /// Returns the entries from `low` up to but not including `high`, limited to about `max_size` bytes. The
+    /// older ones are read from the store, and the newer ones from the cache.
     fn entries(
         &self,
         low: u64,
@@ -198,17 +208,19 @@ impl<D: Store> ::raft::Storage for LogView<D> {
             entries = match self.store.entries(low, until, limit) {
                 Ok(entries) => entries,
                 Err(error) => {
+                    // The caller of raft-rs gets the error from `take_failure`, and stops the replica. Until
+                    // then, raft-rs needs a result on which it does not panic: "try later" if it can wait for
+                    // the entries, and otherwise an empty list.
                     self.failure.borrow_mut().get_or_insert(error);
-                    // raft-rs panics on an error if it cannot wait for the entries.
-                    let failed_read = if context.can_async() {
+                    return if context.can_async() {
                         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
                     } else {
                         Ok(Vec::new())
                     };
-                    return failed_read;
                 }
             };
-            // The store returns fewer entries if they exceed the limit.
+            // The store returns fewer entries if they exceed the limit. Cached entries must not follow then,
+            // or there would be a gap.
             if (entries.len() as u64) < until - low {
                 return Ok(entries);
             }
@@ -246,12 +258,15 @@ impl<D: Store> ::raft::Storage for LogView<D> {
         Ok(self.last_index)
     }
 
-    /// Returns the description of the snapshot. Its `data` is only the id, the number under which the store
-    /// keeps the snapshot, because the bytes stay on disk.
+    /// Returns the description of a snapshot for the member `to`. Its `data` is only the id under which the
+    /// store keeps the snapshot, because the bytes stay on disk.
+    ///
+    /// If the stored snapshot is not usable, raft-rs is told to try later, and `take_snapshot_wanted` makes
+    /// the core create a new one.
     fn snapshot(&self, request_index: u64, to: u64) -> ::raft::Result<Snapshot> {
         let is_usable = |record: &&SnapshotRecord| {
             let members = &record.conf_state;
-            // A replica ignores snapshots in which it is not a member.
+            // A replica ignores snapshots in which it is not a member, so `to` must be in one of these sets.
             let member_sets = [&members.voters, &members.learners, &members.voters_outgoing];
             !self.is_snapshot_damaged
                 && record.index >= request_index
