@@ -72,7 +72,12 @@ pub struct ContextManifest {
 }
 
 impl ContextManifest {
-    /// Checks a file list: every path is plain, and the parent directory of every file is in the list.
+    /// Checks a file list from a client. Each path must be relative and without empty, `.` or `..`
+    /// components, so that it stays inside the context. The parent of each path must be listed as a
+    /// directory, so it cannot be a symbolic link.
+    ///
+    /// Also reduces each mode to its permission bits, and drops `hard_link` from entries that cannot be the
+    /// same file.
     ///
     /// # Errors
     /// If the list is invalid.
@@ -126,7 +131,7 @@ impl ContextManifest {
         self.entries.values()
     }
 
-    /// Returns the distinct contents with their sizes.
+    /// Returns the digest and the size of each distinct content of the regular files.
     pub fn contents(&self) -> BTreeMap<Digest, u64> {
         let files = self.entries.values().filter_map(|entry| match &entry.kind {
             EntryKind::File { digest, size } => Some((*digest, *size)),
@@ -135,13 +140,14 @@ impl ContextManifest {
         files.collect()
     }
 
-    /// Returns the names in a directory. `""` is the root of the context.
+    /// Returns the names directly in a directory, without their path. `""` is the root of the context.
     pub fn child_names(&self, directory: &str) -> Vec<String> {
-        let start = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let mut names: Vec<String> = Vec::new();
-        // The paths are sorted, so the paths in the directory follow each other.
-        for path in self.entries.range(start.clone()..).map(|(path, _)| path) {
-            let Some(rest) = path.strip_prefix(&start) else { break };
+        // The paths are sorted, so all paths below the directory follow each other. Those with a further `/`
+        // are deeper down.
+        for path in self.entries.range(prefix.clone()..).map(|(path, _)| path) {
+            let Some(rest) = path.strip_prefix(&prefix) else { break };
             if !rest.contains('/') {
                 names.push(rest.to_owned());
             }

@@ -30,6 +30,7 @@ const ARCHIVE_VERSION: u64 = 2;
 pub(crate) struct TargetFile {
     /// Path relative to the destination of the step. Empty for the destination itself.
     pub target: String,
+    /// Type, content, permissions and owner of the source file.
     pub node: FileNode,
     /// Set for a source directory whose content is copied. The destination keeps its owner and permissions if
     /// it exists already, and otherwise gets the defaults of a new directory.
@@ -46,13 +47,15 @@ pub(crate) struct HardLinks(BTreeMap<(u64, u64), String>);
 impl HardLinks {
     /// Returns a file to write. It is a hard link if the same file was written before.
     pub(crate) fn new_file(&mut self, target: String, node: FileNode) -> TargetFile {
-        let link_to = node.hard_link.and_then(|file| match self.0.entry(file) {
-            Entry::Occupied(first) => Some(first.get().clone()),
-            Entry::Vacant(entry) => {
-                entry.insert(target.clone());
-                None
+        let mut link_to = None;
+        if let Some(file_id) = node.hard_link {
+            match self.0.entry(file_id) {
+                Entry::Occupied(first) => link_to = Some(first.get().clone()),
+                Entry::Vacant(entry) => {
+                    entry.insert(target.clone());
+                }
             }
-        });
+        }
         TargetFile { target, node, is_source_root: false, link_to }
     }
 }
@@ -68,7 +71,8 @@ pub(crate) struct TargetFiles {
 
 impl TargetFiles {
     /// Adds everything that affects the result to a cache key: names, types, permissions, owners and
-    /// contents, but not times. Owners are added only with `keep_owner`, because `--chown` replaces them.
+    /// contents, but not times. `keep_owner` is false if the step replaces the owners of the source files,
+    /// which are then left out.
     pub(crate) fn add_to_key(
         &self,
         key: &mut CacheKey,
@@ -78,6 +82,7 @@ impl TargetFiles {
         for target_file in &self.files {
             let node = &target_file.node;
             key.add_text("file").add_text(&target_file.target);
+            // The attributes of a source directory itself are not copied, so they are not part of the key.
             if target_file.is_source_root {
                 continue;
             }
@@ -91,7 +96,7 @@ impl TargetFiles {
             }
             match &node.kind {
                 NodeKind::File(content) => key.add_text("content").add_digest(&content.digest()?),
-                // Changing this text would invalidate all cached results.
+                // The text remains "folder", because changing it would invalidate all cached results.
                 NodeKind::Directory => key.add_text("folder"),
                 NodeKind::Link(target) => key.add_text("link").add_text(target),
                 NodeKind::Device(kind, number) => {

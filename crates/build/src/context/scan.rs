@@ -53,8 +53,7 @@ pub struct DigestCache {
 }
 
 impl DigestCache {
-    /// Reads the stored digests. If the stored digests cannot be read, all files of the context are read
-    /// again.
+    /// Reads the stored digests. If that fails, the cache is empty, so the next scan reads all files.
     pub fn load(path: &Path) -> Self {
         fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
@@ -113,7 +112,8 @@ pub fn scan(root: &Path, ignore: &IgnorePatterns, digests: &mut DigestCache) -> 
         started_at: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64),
     };
     let walked = walk.scan_directory(root, "", false);
-    // The digests are kept even if the scan has failed, so that the next scan is faster.
+    // The digests are kept even if the scan has failed, so that the next scan is faster. If no file was read,
+    // `current` is a subset of `previous`, so the lengths tell whether they differ.
     digests.changed = walk.read_files > 0 || walk.current.len() != walk.previous.len();
     digests.known = walk.current;
     walked?;
@@ -137,22 +137,30 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Scans a directory. `name` is its path in the context, and empty for the root. `excluded` is set if a
-    /// pattern excludes the directory itself. An excluded directory is listed only if it contains files that
-    /// are not excluded.
-    fn scan_directory(&mut self, path: &Path, name: &str, excluded: bool) -> Result<()> {
+    /// Adds the entries below a directory. `directory_name` is its path in the context, and empty for the
+    /// root.
+    ///
+    /// An excluded directory is still searched if a pattern with `!` may include something below it again.
+    /// Such a directory is listed only if it does contain included files.
+    fn scan_directory(
+        &mut self,
+        directory: &Path,
+        directory_name: &str,
+        is_directory_excluded: bool,
+    ) -> Result<()> {
         let mut children = Vec::new();
-        for child in fs::read_dir(path).map_err(read_error(path))? {
-            let child = child.map_err(read_error(path))?.path();
-            let base = child.file_name().and_then(|base| base.to_str());
-            let Some(base) = base else {
-                // The files in an excluded directory are not sent, so they can have any name.
-                if excluded {
+        for child in fs::read_dir(directory).map_err(read_error(directory))? {
+            let child = child.map_err(read_error(directory))?.path();
+            let Some(base) = child.file_name().and_then(|base| base.to_str()) else {
+                // The name is not UTF-8. That is no error in an excluded directory, where the file is not
+                // sent.
+                if is_directory_excluded {
                     continue;
                 }
                 return Err(name_error(&child));
             };
-            let name = if name.is_empty() { base.to_owned() } else { format!("{name}/{base}") };
+            let name =
+                if directory_name.is_empty() { base.to_owned() } else { format!("{directory_name}/{base}") };
             children.push((name, child));
         }
         children.sort();
@@ -218,9 +226,11 @@ impl Walk<'_> {
         self.read_files += 1;
         let (digest, size) =
             hash_content(File::open(path).map_err(read_error(path))?).map_err(read_error(path))?;
-        // The digest is not stored if the file changed within the last second or while it was read, because
-        // the file could change again without a new modification time.
-        if metadata.mtime() < self.started_at - 1 && size == metadata.size() {
+        // A file that was modified just now could change again without a new modification time, and its
+        // cached digest would then be wrong. So the digest is cached only for a file that is older than a
+        // second, and has not changed its size while it was read.
+        let is_settled = metadata.mtime() < self.started_at - 1 && size == metadata.size();
+        if is_settled {
             self.current.insert(name.to_owned(), new_cache_entry(digest));
         }
         Ok((digest, size))

@@ -39,20 +39,22 @@ impl FileStore {
         self.root.join(&hex[..2]).join(&hex[2..])
     }
 
-    /// Returns whether the complete content is stored, and marks it as used.
+    /// Returns whether a content with this digest and size is stored, and marks it as used. Only the size is
+    /// checked.
     pub fn contains(&self, digest: &Digest, size: u64) -> bool {
         let Ok(file) = File::open(self.path(digest)) else { return false };
         // Contents are written without fsync, so they can be truncated after a power failure.
         if !file.metadata().is_ok_and(|metadata| metadata.len() == size) {
             return false;
         }
-        // The time of the last use only affects the order of removal.
+        // The modification time records the last use. It only affects which contents are removed, so a
+        // failure is ignored.
         let _ = file.set_modified(SystemTime::now());
         true
     }
 
-    /// Returns whether the complete content is stored, and marks it as used. The size is unknown, so the file
-    /// is read and its digest computed. This function blocks.
+    /// Like [`FileStore::contains`], for a caller that does not know the size. Reads the whole file to check
+    /// its digest, so this blocks.
     pub fn contains_intact(&self, digest: &Digest) -> bool {
         // An unreadable file counts as missing, so that the content is stored again.
         let found = File::open(self.path(digest)).and_then(hash_content);

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use wharf_image::open_in_root;
 use wharf_image::rootfs::unpack::{UnpackLimits, unpack_layer};
 
-use super::{HardLinks, TargetFiles};
+use super::{HardLinks, TargetFile, TargetFiles};
 use crate::graph::evaluate::Chmod;
 use crate::tree::{Content, FileNode, FileTree, NodeKind, inspect_file};
 
@@ -31,7 +31,7 @@ const DIRECTORY_MODE: u32 = 0o755;
 pub(crate) struct WriteOptions<'a> {
     /// Absolute path of the destination in the root file system.
     pub destination: &'a str,
-    /// Owner of all files. If absent, files keep their owners.
+    /// User ID and group ID for all files. If absent, files keep their owners.
     pub owner: Option<(u32, u32)>,
     /// Change of the permission bits. If absent, files keep their bits.
     pub chmod: Option<&'a Chmod>,
@@ -69,13 +69,14 @@ impl TargetRoot {
         open_in_root(&self.fd, path.trim_start_matches('/'), flags)
     }
 
-    /// Returns the path at which a new file with this path would be created, without symbolic links.
+    /// Resolves the symbolic links in a path that need not exist yet. Returns the absolute path, within the
+    /// root, at which a new file would be created.
     fn resolve_new(&self, path: &str) -> io::Result<String> {
         Ok(format!("/{}", FileTree::Directory(self.path.clone()).resolve_new(path)?))
     }
 
-    /// Creates a directory and its missing parents, which belong to `owner` or else to root. If the path
-    /// contains a symbolic link without a target, creates the target.
+    /// Creates a directory and its missing parents, which belong to `owner` (user ID and group ID) or else to
+    /// root. If the path contains a dangling symbolic link, creates the directory to which it points.
     pub(crate) fn create_directories(&self, path: &str, owner: Option<(u32, u32)>) -> io::Result<()> {
         self.create_directories_with_mode(path, owner, DIRECTORY_MODE)
     }
@@ -120,45 +121,67 @@ impl TargetRoot {
     pub(crate) fn write(&self, target_files: &TargetFiles, options: &WriteOptions<'_>) -> io::Result<()> {
         let destination = self.resolve_new(options.destination)?;
         let options = &WriteOptions { destination: &destination, owner: options.owner, chmod: options.chmod };
-        let mut directories = Vec::new();
+        // Path and modification time of each written directory.
+        let mut directory_times = Vec::new();
         for target_file in &target_files.files {
             let path = join_path(options.destination, &target_file.target);
             let add_path = |e: io::Error| io::Error::new(e.kind(), format!("{path}: {e}"));
             if target_file.node.kind == NodeKind::Directory {
-                let created =
-                    self.create_directories_with_mode(&path, options.owner, options.directory_mode());
-                created.map_err(add_path)?;
-                // Of a source directory, only the content and the time are copied.
-                if !target_file.is_source_root {
-                    self.set_directory_attributes(&path, &target_file.node, options).map_err(add_path)?;
-                }
-                directories.push((path, target_file.node.mtime));
-                continue;
+                self.write_directory(&path, target_file, options).map_err(add_path)?;
+                directory_times.push((path, target_file.node.mtime));
+            } else {
+                self.link_or_write_file(&path, target_file, options).map_err(add_path)?;
             }
-            if let Some(link_target) = &target_file.link_to {
-                let link_target = join_path(options.destination, link_target);
-                let is_selected_twice = link_target == path;
-                if is_selected_twice
-                    || self.create_hard_link(&link_target, &path, options).map_err(add_path)?
-                {
-                    continue;
-                }
-                // The link could not be created, so the file is copied instead.
-            }
-            self.write_file(&path, &target_file.node, options).map_err(add_path)?;
         }
         for archive in &target_files.archives {
             self.unpack_archive(archive, options)?;
         }
         // Creating files in a directory changes its modification time, so the times of directories are set
         // last.
-        for (path, mtime) in directories.iter().rev() {
+        for (path, mtime) in directory_times.iter().rev() {
             if let Some(times) = to_timestamps(*mtime) {
                 let directory = self.open_at(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
                 futimens(&directory, &times)?;
             }
         }
         Ok(())
+    }
+
+    /// Creates a directory unless it exists, and sets its owner and permissions.
+    fn write_directory(
+        &self,
+        path: &str,
+        directory: &TargetFile,
+        options: &WriteOptions<'_>,
+    ) -> io::Result<()> {
+        self.create_directories_with_mode(path, options.owner, options.directory_mode())?;
+        // For `COPY src /app`, the owner and permissions of `src` itself are not copied to `/app`.
+        if !directory.is_source_root {
+            self.set_directory_attributes(path, &directory.node, options)?;
+        }
+        Ok(())
+    }
+
+    /// Writes anything but a directory. If the file is another name of a file that was written before, it
+    /// becomes a hard link where that is possible, and otherwise a copy.
+    fn link_or_write_file(
+        &self,
+        path: &str,
+        file: &TargetFile,
+        options: &WriteOptions<'_>,
+    ) -> io::Result<()> {
+        if let Some(first_target) = &file.link_to {
+            let first_path = join_path(options.destination, first_target);
+            // If the same file was selected twice, it is already there.
+            if first_path == path {
+                return Ok(());
+            }
+            let is_linked = self.create_hard_link(&first_path, path, options)?;
+            if is_linked {
+                return Ok(());
+            }
+        }
+        self.write_file(path, &file.node, options)
     }
 
     fn set_directory_attributes(
@@ -199,8 +222,8 @@ impl TargetRoot {
         Ok((parent, name))
     }
 
-    /// Creates a hard link to the file `first`. Returns false if this is impossible, because that file has
-    /// too many links or was replaced through a symbolic link.
+    /// Creates `path` as a hard link to the file `first`. Returns false if this is impossible: `first` has
+    /// too many links, or no longer exists because a later file has replaced it through a symbolic link.
     fn create_hard_link(&self, first: &str, path: &str, options: &WriteOptions<'_>) -> io::Result<bool> {
         let (parent, name) = self.prepare_parent(path, options)?;
         let (first_parent_path, first_name) = first.rsplit_once('/').unwrap_or(("", first));
@@ -212,6 +235,8 @@ impl TargetRoot {
         }
     }
 
+    /// Creates a regular file, a symbolic link, a device or a named pipe, with its owner, permissions and
+    /// time.
     fn write_file(&self, path: &str, node: &FileNode, options: &WriteOptions<'_>) -> io::Result<()> {
         let (parent, name) = self.prepare_parent(path, options)?;
         let (uid, gid) = options.owner.unwrap_or((node.uid, node.gid));
@@ -246,6 +271,7 @@ impl TargetRoot {
             NodeKind::Fifo => mknodat(&parent, name, FileType::Fifo, mode, 0)?,
             NodeKind::Directory => return Err(io::Error::other("a directory cannot be written as a file")),
         }
+        // Links and special files are not opened, so their attributes are set by name.
         chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
         if let Some(times) = to_timestamps(node.mtime) {
             utimensat(&parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -259,40 +285,45 @@ impl TargetRoot {
         let Content::File(path, _) = archive else {
             return Err(io::Error::other("a text is not an archive"));
         };
-        // Next to the root file system, so that the files are not part of the image.
+        // The temporary directory is next to the root file system, so that it does not become part of the
+        // image.
         let above_root = self.path.parent().unwrap_or(&self.path);
         let directory = wharf_image::TempDirectory::new_in(above_root)?;
         unpack_layer(File::open(path)?, directory.path(), &[], UnpackLimits::default())
             .map_err(io::Error::other)?;
-        let mut found = Vec::new();
-        // Directories that are not listed yet, with their depth.
-        let mut unlisted_directories = vec![(String::new(), 0)];
-        while let Some((parent, depth)) = unlisted_directories.pop() {
-            if depth > MAX_DEPTH {
-                return Err(io::Error::other("the archive's directories are nested too deeply"));
-            }
-            let tree = FileTree::Directory(directory.path().to_owned());
-            for name in tree.child_names(&parent)? {
-                let path = if parent.is_empty() { name } else { format!("{parent}/{name}") };
-                let Some(node) = inspect_file(&directory.path().join(&path))? else { continue };
-                if node.kind == NodeKind::Directory {
-                    unlisted_directories.push((path.clone(), depth + 1));
-                }
-                found.push((path, node));
-            }
-        }
-        // Directories must come before their content.
-        found.sort_by(|(a, _), (b, _)| a.cmp(b));
-        let mut links = HardLinks::default();
-        let files = found.into_iter().map(|(path, node)| links.new_file(path, node)).collect();
-        let target_files = TargetFiles { files, archives: Vec::new() };
+        let target_files =
+            TargetFiles { files: list_unpacked_files(directory.path())?, archives: Vec::new() };
         self.create_directories(options.destination, options.owner)?;
         // As in BuildKit, `--chmod` does not affect the files in archives.
         self.write(&target_files, &WriteOptions { chmod: None, ..*options })
     }
 }
 
-/// Copies file capabilities and user attributes.
+/// Lists everything below `root`, into which an archive was unpacked. Directories come before their content.
+fn list_unpacked_files(root: &Path) -> io::Result<Vec<TargetFile>> {
+    let tree = FileTree::Directory(root.to_owned());
+    let mut found = Vec::new();
+    // Directories that are not listed yet, with their depth.
+    let mut unlisted_directories = vec![(String::new(), 0)];
+    while let Some((parent, depth)) = unlisted_directories.pop() {
+        if depth > MAX_DEPTH {
+            return Err(io::Error::other("the archive's directories are nested too deeply"));
+        }
+        for name in tree.child_names(&parent)? {
+            let path = if parent.is_empty() { name } else { format!("{parent}/{name}") };
+            let Some(node) = inspect_file(&root.join(&path))? else { continue };
+            if node.kind == NodeKind::Directory {
+                unlisted_directories.push((path.clone(), depth + 1));
+            }
+            found.push((path, node));
+        }
+    }
+    found.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let mut links = HardLinks::default();
+    Ok(found.into_iter().map(|(path, node)| links.new_file(path, node)).collect())
+}
+
+/// Copies the extended attributes with file capabilities and those in the namespace `user`.
 fn copy_xattrs(from: &File, to: &File) -> io::Result<()> {
     use xattr::FileExt;
     for name in from.list_xattr()? {
@@ -309,6 +340,8 @@ fn to_timestamps(mtime: Option<i64>) -> Option<Timestamps> {
     Some(Timestamps { last_access: time, last_modification: time })
 }
 
+/// Appends a relative target to the destination: `/app/` and `lib/a.rs` give `/app/lib/a.rs`. An empty target
+/// gives `/app`.
 fn join_path(destination: &str, target: &str) -> String {
     match (destination.trim_end_matches('/'), target) {
         (destination, "") => destination.to_owned(),

@@ -22,7 +22,7 @@ use crate::tree::{Content, FileNode, FileTree, NodeKind};
 
 /// Rules for selecting files.
 pub(crate) struct Selection<'a> {
-    /// Files to select from.
+    /// Files to select from, such as the build context or the file system of another stage.
     pub tree: &'a FileTree<'a>,
     /// Patterns of files to omit, relative to each source.
     pub exclude: &'a IgnorePatterns,
@@ -41,7 +41,6 @@ pub(crate) fn add_source(
     source: &str,
     target_files: &mut TargetFiles,
 ) -> Result<()> {
-    let error_context = || source.to_owned();
     // With `--parents`, only the directories after `/./` are kept. The path before `/./` is called pivot.
     let (pivot, tail) = match source.split_once("/./") {
         Some((pivot, tail)) if selection.keep_parents => (normalise_path(pivot), tail),
@@ -49,7 +48,8 @@ pub(crate) fn add_source(
     };
     let source_path = join_path(&pivot, &normalise_path(tail));
     let paths = list_matching_paths(selection.tree, source, source_path)?;
-    let has_several_paths = paths.len() > 1;
+    // Several matches cannot share one file name, so the destination is a directory then.
+    let into_directory = selection.into_directory || paths.len() > 1;
     let mut links = HardLinks::default();
     for path in paths {
         // As in BuildKit, hard links between several matches of a pattern are preserved only with
@@ -57,48 +57,84 @@ pub(crate) fn add_source(
         if !selection.keep_parents {
             links = HardLinks::default();
         }
-        let found = selection.tree.resolve(&path).with_context(error_context)?;
+        let found = selection.tree.resolve(&path).with_context(|| source.to_owned())?;
         let (resolved_path, node) = found.with_context(|| describe_missing_source(source))?;
-        let file_name = path.rsplit('/').next().unwrap_or_default().to_owned();
-        if node.kind == NodeKind::Directory {
-            let target = if selection.keep_parents {
-                add_parents(selection, &path, &pivot, target_files).with_context(error_context)?;
-                strip_pivot(&path, &pivot)
-            } else {
-                let target = String::new();
-                target_files.files.push(TargetFile {
-                    target: target.clone(),
-                    node,
-                    is_source_root: true,
-                    link_to: None,
-                });
-                target
-            };
-            let directory = SourceDirectory { selection, path: &resolved_path, target: &target };
-            directory.add_content("", &mut links, target_files).with_context(error_context)?;
-            continue;
+        let source_match = SourceMatch { selection, pivot: &pivot, path: &path };
+        let added = if node.kind == NodeKind::Directory {
+            source_match.add_directory(&resolved_path, node, &mut links, target_files)
+        } else {
+            source_match.add_file(node, into_directory, &mut links, target_files)
+        };
+        added.with_context(|| source.to_owned())?;
+    }
+    Ok(())
+}
+
+/// One path that a source matches.
+struct SourceMatch<'a> {
+    selection: &'a Selection<'a>,
+    /// Beginning of `path` that `--parents` omits. Empty if there is none.
+    pivot: &'a str,
+    path: &'a str,
+}
+
+impl SourceMatch<'_> {
+    /// Adds a matched directory with its content. `resolved_path` is its path without symbolic links.
+    fn add_directory(
+        &self,
+        resolved_path: &str,
+        node: FileNode,
+        links: &mut HardLinks,
+        target_files: &mut TargetFiles,
+    ) -> io::Result<()> {
+        let target = if self.selection.keep_parents {
+            add_parents(self.selection, self.path, self.pivot, target_files)?;
+            strip_pivot(self.path, self.pivot)
+        } else {
+            // The directory stands for the destination itself, so its target is empty.
+            target_files.files.push(TargetFile {
+                target: String::new(),
+                node,
+                is_source_root: true,
+                link_to: None,
+            });
+            String::new()
+        };
+        let directory = SourceDirectory { selection: self.selection, path: resolved_path, target: &target };
+        directory.add_content("", links, target_files)
+    }
+
+    /// Adds a match that is not a directory, as a file to copy or as an archive to unpack, unless it is
+    /// excluded.
+    fn add_file(
+        &self,
+        node: FileNode,
+        into_directory: bool,
+        links: &mut HardLinks,
+        target_files: &mut TargetFiles,
+    ) -> io::Result<()> {
+        let file_name = self.path.rsplit('/').next().unwrap_or_default();
+        if self.selection.exclude.excludes(file_name) {
+            return Ok(());
         }
-        if selection.exclude.excludes(&file_name) {
-            continue;
-        }
-        if selection.unpack_archives
+        if self.selection.unpack_archives
             && let NodeKind::File(content) = &node.kind
-            && is_archive(content).with_context(error_context)?
+            && is_archive(content)?
         {
             target_files.archives.push(content.clone());
-            continue;
+            return Ok(());
         }
-        let target = if selection.keep_parents {
-            add_parents(selection, &path, &pivot, target_files).with_context(error_context)?;
-            strip_pivot(&path, &pivot)
-        } else if selection.into_directory || has_several_paths {
-            file_name
+        let target = if self.selection.keep_parents {
+            add_parents(self.selection, self.path, self.pivot, target_files)?;
+            strip_pivot(self.path, self.pivot)
+        } else if into_directory {
+            file_name.to_owned()
         } else {
             String::new()
         };
         target_files.files.push(links.new_file(target, node));
+        Ok(())
     }
-    Ok(())
 }
 
 /// Expands the wildcards in `source_path`. `source` is the text in the Dockerfile, for errors.
@@ -108,7 +144,7 @@ fn list_matching_paths(tree: &FileTree<'_>, source: &str, source_path: String) -
     }
     let mut paths = Vec::new();
     expand_pattern(tree, "", &source_path, &mut paths).with_context(|| source.to_owned())?;
-    // An escaped wildcard is part of a name, which must exist.
+    // If all wildcards are escaped, as in `a\*`, the source is a plain name. Unlike a pattern, it must exist.
     if paths.is_empty() && !pattern::has_unescaped_wildcards(&source_path) {
         bail!(describe_missing_source(source));
     }
@@ -183,11 +219,15 @@ impl SourceDirectory<'_> {
         let Selection { tree, exclude, .. } = self.selection;
         for name in tree.child_names(&join_path(self.path, directory))? {
             let path = join_path(directory, &name);
-            // A symbolic link in the directory is copied as a link.
+            // `resolve_parents` does not follow a symbolic link in the last component, so a link is copied as
+            // a link.
             let Some((_, node)) = tree.resolve_parents(&join_path(self.path, &path))? else { continue };
             let excluded = exclude.excludes(&path);
             let is_directory = node.kind == NodeKind::Directory;
-            if excluded && !(is_directory && exclude.may_include_below(&path)) {
+            // An excluded directory is still searched if a pattern with `!` may include something below it
+            // again.
+            let is_skipped = excluded && !(is_directory && exclude.may_include_below(&path));
+            if is_skipped {
                 continue;
             }
             let index = target_files.files.len();
@@ -198,7 +238,8 @@ impl SourceDirectory<'_> {
             if is_directory {
                 self.add_content(&path, links, target_files)?;
                 // An excluded directory is copied only if it contains files that are not excluded.
-                if excluded && target_files.files.len() == index + 1 {
+                let has_content = target_files.files.len() > index + 1;
+                if excluded && !has_content {
                     target_files.files.pop();
                 }
             }
@@ -218,25 +259,7 @@ fn expand_pattern(
 ) -> io::Result<()> {
     let (part, rest) = pattern.split_once('/').map_or((pattern, None), |(part, rest)| (part, Some(rest)));
     if part == "**" {
-        if let Some(rest) = rest {
-            expand_pattern(tree, directory, rest, found)?;
-        }
-        // Linked directories are not searched, because they can contain themselves.
-        let searched = tree.resolve_parents(directory)?;
-        let Some((resolved_path, FileNode { kind: NodeKind::Directory, .. })) = searched else {
-            return Ok(());
-        };
-        for name in tree.child_names(&resolved_path)? {
-            let path = join_path(directory, &name);
-            match rest {
-                Some(_) => expand_pattern(tree, &path, pattern, found)?,
-                // A final `**` selects all children. Directories among them are copied with their content.
-                None => found.push(path),
-            }
-        }
-        found.sort();
-        found.dedup();
-        return Ok(());
+        return expand_any_depth(tree, directory, pattern, rest, found);
     }
     let Some((resolved_path, FileNode { kind: NodeKind::Directory, .. })) = tree.resolve(directory)? else {
         return Ok(());
@@ -262,6 +285,39 @@ fn expand_pattern(
             }
         }
     }
+    Ok(())
+}
+
+/// Handles a `pattern` that starts with `**` for `expand_pattern`. `rest` is the part after `**/`, if there
+/// is one.
+fn expand_any_depth(
+    tree: &FileTree<'_>,
+    directory: &str,
+    pattern: &str,
+    rest: Option<&str>,
+    found: &mut Vec<String>,
+) -> io::Result<()> {
+    // `**` can stand for no directory at all.
+    if let Some(rest) = rest {
+        expand_pattern(tree, directory, rest, found)?;
+    }
+    // A link to a directory is not searched, because the directory can contain that link. So this uses
+    // `resolve_parents`, which does not follow a link in the last component.
+    let searched = tree.resolve_parents(directory)?;
+    let Some((resolved_path, FileNode { kind: NodeKind::Directory, .. })) = searched else {
+        return Ok(());
+    };
+    for name in tree.child_names(&resolved_path)? {
+        let path = join_path(directory, &name);
+        match rest {
+            // `**` can also stand for this child and further directories, so the whole pattern applies again.
+            Some(_) => expand_pattern(tree, &path, pattern, found)?,
+            // A final `**` selects all children. Directories among them are copied with their content.
+            None => found.push(path),
+        }
+    }
+    found.sort();
+    found.dedup();
     Ok(())
 }
 

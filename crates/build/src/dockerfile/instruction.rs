@@ -1,4 +1,4 @@
-//! Parsed instructions, in which variables are not replaced yet.
+//! Parsed instructions of a Dockerfile, in which variables are not replaced yet.
 
 use super::source::Heredoc;
 
@@ -144,15 +144,17 @@ pub mod durations {
         if rest == "0" {
             return Some(0);
         }
-        let mut total: f64 = 0.0;
         if rest.is_empty() {
             return None;
         }
+        let mut total: f64 = 0.0;
+        // Each round reads a number and its unit: `1m30s` is split into `1`, `m` and the rest `30s`.
         while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-            let (number, tail) = rest.split_at(digits);
-            let end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-            let (unit, tail) = tail.split_at(end);
+            let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+            let (number, after_number) = rest.split_at(number_end);
+            let unit_end =
+                after_number.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after_number.len());
+            let (unit, after_unit) = after_number.split_at(unit_end);
             let scale = match unit {
                 "ns" => 1.0,
                 "us" | "µs" => 1e3,
@@ -163,7 +165,7 @@ pub mod durations {
                 _ => return None,
             };
             total += number.parse::<f64>().ok()? * scale;
-            rest = tail;
+            rest = after_unit;
         }
         // Go stores a duration as a signed 64-bit number, which is at most 9.2e18.
         (total < 9e18).then_some(total as u64)

@@ -128,7 +128,7 @@ pub enum MountKind {
 }
 
 impl Mount {
-    /// Parses the value of `--mount`.
+    /// Parses the value of `--mount`, such as `type=cache,target=/root/.cache,sharing=locked`.
     ///
     /// # Errors
     /// If an option is unknown, missing or invalid.
@@ -141,11 +141,13 @@ impl Mount {
             };
             options.0.push(MountOption { key: key.trim().to_ascii_lowercase(), value });
         }
-        let kind = options.take_text("type").unwrap_or_else(|| "bind".into());
+        // Each `take_…` call removes its option, so an option that is left at the end does not apply to this
+        // type.
+        let type_name = options.take_text("type").unwrap_or_else(|| "bind".into());
         let target = options.take_first_text(&["target", "dst", "destination"]);
-        let is_writable_by_default = matches!(kind.as_str(), "cache" | "tmpfs");
-        let read_only = options.take_read_only(!is_writable_by_default)?;
-        let kind = match kind.as_str() {
+        let is_read_only_by_default = !matches!(type_name.as_str(), "cache" | "tmpfs");
+        let read_only = options.take_read_only(is_read_only_by_default)?;
+        let kind = match type_name.as_str() {
             "bind" => {
                 let source = options.take_first_text(&["source", "src"]).unwrap_or_else(|| "/".into());
                 MountKind::Bind { from: options.take_text("from"), source, writable: !read_only }
@@ -173,9 +175,10 @@ impl Mount {
             }
             "secret" => {
                 // The default ID is the file name of the target.
-                let id = options.take_first_text(&["id", "source", "src"]);
-                let id =
-                    id.or_else(|| target.as_deref().and_then(|t| t.rsplit('/').next()).map(str::to_owned));
+                let target_name = target.as_deref().and_then(|path| path.rsplit('/').next());
+                let id = options
+                    .take_first_text(&["id", "source", "src"])
+                    .or_else(|| target_name.map(str::to_owned));
                 MountKind::Secret {
                     id: id
                         .filter(|id| !id.is_empty())
@@ -227,7 +230,14 @@ impl RemainingOptions {
     /// Removes all aliases of an option, such as `source` and `src`. Returns the value of the first alias in
     /// `keys` that has a value.
     fn take_first_text(&mut self, keys: &[&str]) -> Option<String> {
-        keys.iter().fold(None, |found, key| found.or(self.take_text(key)))
+        let mut found = None;
+        for key in keys {
+            let value = self.take_text(key);
+            if found.is_none() {
+                found = value;
+            }
+        }
+        found
     }
 
     fn take_flag(&mut self, key: &str) -> Result<bool> {
@@ -242,9 +252,9 @@ impl RemainingOptions {
         let is_access = |key: &str| matches!(key, "ro" | "readonly" | "rw" | "readwrite");
         while let Some(index) = self.0.iter().position(|option| is_access(&option.key)) {
             let MountOption { key, value } = self.0.remove(index);
-            let forbids_writes = matches!(key.as_str(), "ro" | "readonly");
-            // `rw=false` is the same as `ro`.
-            read_only = parse_flag(&key, value.as_deref())? == forbids_writes;
+            let is_set = parse_flag(&key, value.as_deref())?;
+            // `rw=false` is the same as `ro`, and `ro=false` the same as `rw`.
+            read_only = if matches!(key.as_str(), "ro" | "readonly") { is_set } else { !is_set };
         }
         Ok(read_only)
     }

@@ -114,6 +114,7 @@ fn parse_arguments(keyword: &str, rest: &str, heredocs: &[Heredoc], escape: char
     })
 }
 
+/// Parses `ONBUILD`, whose argument is another instruction, the *trigger*. Returns the trigger as text.
 fn parse_onbuild(rest: &str, heredocs: &[Heredoc], escape: char) -> Result<Instruction> {
     let inner = rest.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     if matches!(inner.as_str(), "ONBUILD" | "FROM" | "MAINTAINER") {
@@ -122,7 +123,8 @@ fn parse_onbuild(rest: &str, heredocs: &[Heredoc], escape: char) -> Result<Instr
     // The instruction is checked here, so that users of the image do not encounter its errors.
     parse_arguments(&inner, words::strip_keyword(rest), heredocs, escape)?;
     let mut text = rest.to_owned();
-    // The text is parsed again when the trigger runs, so it includes the heredocs.
+    // The text is parsed again when the trigger runs, so each heredoc is appended to it, with the word that
+    // ends it.
     for doc in heredocs {
         text.push_str(&format!("\n{}{}", doc.raw, doc.name));
     }
@@ -197,6 +199,7 @@ fn parse_run(flags: Vec<Flag>, rest: &str, heredocs: &[Heredoc]) -> Result<RunIn
                 run.mounts.push(value);
             }
             ("network", Some(value)) => run.network = RunNetwork::parse(&value)?,
+            // `sandbox` is the default. BuildKit's other value, `insecure`, is not supported.
             ("security", Some(value)) if value == "sandbox" => {}
             ("security", _) => bail!("--security must be sandbox"),
             (name, _) => bail!(unknown_flag_message("RUN", name, &["mount", "network", "security"])),
@@ -230,7 +233,8 @@ fn parse_copy(
     }
     let mut heredocs = heredocs.iter();
     for word in words {
-        // With a descriptor (`3<<EOF`), a heredoc has a meaning only in `RUN`.
+        // Each word such as `<<EOF` stands for the next heredoc. A word with a file descriptor (`3<<EOF`) has
+        // a meaning only in `RUN`, so here it is a path.
         let starts_heredoc = HeredocStart::parse(&word).is_some_and(|start| !start.has_descriptor);
         if starts_heredoc && let Some(heredoc) = heredocs.next() {
             copy.sources.push(CopyInstructionSource::Heredoc(heredoc.clone()));
@@ -253,35 +257,40 @@ fn parse_copy_flags(keyword: &str, flags: Vec<Flag>) -> Result<CopyInstruction> 
     let mut copy = CopyInstruction::default();
     for Flag { name, value } in flags {
         ensure!(known.contains(&name.as_str()), unknown_flag_message(keyword, &name, known));
-        let is_enabled = match value.as_deref() {
-            None | Some("true" | "1") => Some(true),
-            Some("false" | "0") => Some(false),
-            Some(_) => None,
-        };
-        let boolean_error =
-            || format!("--{name} must be true or false, not {:?}", value.as_deref().unwrap_or(""));
         match name.as_str() {
-            "link" => copy.link = is_enabled.with_context(boolean_error)?,
-            "parents" => copy.parents = is_enabled.with_context(boolean_error)?,
-            "unpack" => copy.unpack = Some(is_enabled.with_context(boolean_error)?),
-            "keep-git-dir" => copy.keep_git_dir = is_enabled.with_context(boolean_error)?,
-            _ => {
-                let value =
-                    value.filter(|v| !v.is_empty()).with_context(|| format!("--{name} requires a value"))?;
-                match name.as_str() {
-                    "from" if value.contains('$') => {
-                        bail!("--from cannot contain variables: use a separate stage for the image");
-                    }
-                    "from" => copy.from = Some(value),
-                    "chown" => copy.chown = Some(value),
-                    "chmod" => copy.chmod = Some(value),
-                    "checksum" => copy.checksum = Some(value),
-                    _ => copy.exclude.push(value),
+            "link" => copy.link = parse_boolean_flag(&name, value.as_deref())?,
+            "parents" => copy.parents = parse_boolean_flag(&name, value.as_deref())?,
+            "unpack" => copy.unpack = Some(parse_boolean_flag(&name, value.as_deref())?),
+            "keep-git-dir" => copy.keep_git_dir = parse_boolean_flag(&name, value.as_deref())?,
+            "from" => {
+                let from = require_value(&name, value)?;
+                if from.contains('$') {
+                    bail!("--from cannot contain variables: use a separate stage for the image");
                 }
+                copy.from = Some(from);
             }
+            "chown" => copy.chown = Some(require_value(&name, value)?),
+            "chmod" => copy.chmod = Some(require_value(&name, value)?),
+            "checksum" => copy.checksum = Some(require_value(&name, value)?),
+            // `exclude` is the only other known flag. It can be repeated.
+            _ => copy.exclude.push(require_value(&name, value)?),
         }
     }
     Ok(copy)
+}
+
+/// Parses the value of the flag `name` as true or false. A flag without a value is true.
+fn parse_boolean_flag(name: &str, value: Option<&str>) -> Result<bool> {
+    match value {
+        None | Some("true" | "1") => Ok(true),
+        Some("false" | "0") => Ok(false),
+        Some(other) => Err(anyhow!("--{name} must be true or false, not {other:?}")),
+    }
+}
+
+/// Returns the value of the flag `name`, or an error if it is missing or empty.
+fn require_value(name: &str, value: Option<String>) -> Result<String> {
+    value.filter(|value| !value.is_empty()).with_context(|| format!("--{name} requires a value"))
 }
 
 fn parse_healthcheck(flags: Vec<Flag>, rest: &str) -> Result<HealthcheckInstruction> {

@@ -42,6 +42,7 @@ pub(crate) struct DockerfileText {
     pub notes: Vec<String>,
 }
 
+/// Splits the text of a Dockerfile into its instructions, without parsing their arguments.
 pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText> {
     if text.len() > MAX_DOCKERFILE_SIZE {
         let message =
@@ -52,6 +53,7 @@ pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText>
         let line = text[..at].matches('\n').count() + 1;
         return Err(DockerfileError::new(line, "unexpected NUL byte: this is probably not a Dockerfile"));
     }
+    // Skip a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines: Vec<&str> = text.lines().collect();
     let mut source = DockerfileText { escape: '\\', lines: Vec::new(), notes: Vec::new() };
@@ -134,6 +136,7 @@ fn read_directives(lines: &[&str], source: &mut DockerfileText) -> DockerfileRes
                 "line {}: syntax={value} is ignored: Wharf has its own Dockerfile parser",
                 i + 1
             )),
+            // `check` configures BuildKit's linter, and is accepted without an effect.
             _ => {}
         }
         seen.push(name);
@@ -169,18 +172,18 @@ fn read_heredocs(
             raw: String::new(),
         };
         loop {
-            let Some(text) = lines.get(*next) else {
+            let Some(raw_line) = lines.get(*next) else {
                 let message = format!("the heredoc <<{} has no end", doc.name);
                 return Err(DockerfileError::new(line, message));
             };
             *next += 1;
-            let stripped = if start.strip_tabs { text.trim_start_matches('\t') } else { text };
+            let stripped = if start.strip_tabs { raw_line.trim_start_matches('\t') } else { raw_line };
             if stripped == doc.name {
                 break;
             }
             doc.content.push_str(stripped);
             doc.content.push('\n');
-            doc.raw.push_str(text);
+            doc.raw.push_str(raw_line);
             doc.raw.push('\n');
         }
         found.push(doc);
@@ -189,19 +192,23 @@ fn read_heredocs(
 }
 
 /// Returns the heredocs that start in the arguments of an instruction.
+///
+/// Inside a shell's arithmetic expression, as in `$((a <<b))`, `<<b` shifts bits and does not start a
+/// heredoc. (BuildKit rejects such commands, because it finds no line `b))`.) A word counts as inside an
+/// expression if a `((` is still open and a `))` follows. Without the `))`, the `((` opens two subshells,
+/// which can contain a heredoc.
 fn find_heredoc_starts(text: &str, escape: char) -> Vec<HeredocStart> {
     let words = words::split_heredoc_words(text, escape);
     let is_quoted = |word: &str| word.contains(['"', '\'']);
-    let last_closing_word = words.iter().rposition(|word| !is_quoted(word) && word.contains("))"));
+    // Index of the last word that closes an expression.
+    let last_closing_index = words.iter().rposition(|word| !is_quoted(word) && word.contains("))"));
     let mut found = Vec::new();
-    // Number of open arithmetic expressions. In `$((a <<b))`, `<<b` shifts bits and does not start a heredoc.
-    // BuildKit rejects such commands, because it finds no line `b))`.
     let mut open_expressions = 0;
     for (index, word) in words.iter().enumerate() {
-        // If no `))` follows, `((` opens two subshells, which can contain a heredoc.
-        let is_shift = open_expressions > 0 && last_closing_word >= Some(index);
-        if !is_shift {
-            found.extend(HeredocStart::parse(word));
+        let is_in_expression =
+            open_expressions > 0 && last_closing_index.is_some_and(|closing| closing >= index);
+        if !is_in_expression && let Some(start) = HeredocStart::parse(word) {
+            found.push(start);
         }
         if !is_quoted(word) {
             open_expressions += word.matches("((").count();
@@ -238,8 +245,8 @@ impl HeredocStart {
         if !descriptor.bytes().all(|b| b.is_ascii_digit()) || rest.contains('<') {
             return None;
         }
-        let (strip_tabs, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
-        let rest = rest.trim_start();
+        let strip_tabs = rest.starts_with('-');
+        let rest = rest.strip_prefix('-').unwrap_or(rest).trim_start();
         let unquote = |quote: char| rest.strip_prefix(quote).and_then(|r| r.strip_suffix(quote));
         let quoted = unquote('"').or_else(|| unquote('\''));
         let name = quoted.unwrap_or(rest);
