@@ -51,8 +51,9 @@ pub enum StepWork {
     Instruction {
         /// Position of the stage in the Dockerfile.
         stage: usize,
-        /// Number of instructions that follow in the stage. Unlike a position, it does not depend on the base
-        /// image's triggers.
+        /// Number of instructions that follow in the stage. It identifies the instruction better than a
+        /// position would, because the `ONBUILD` instructions of the base image are inserted at the start of
+        /// the stage.
         remaining: usize,
     },
 }

@@ -149,7 +149,8 @@ pub struct BuildSpec {
     pub cache_from: Vec<ImageName>,
     /// Export of the cache.
     pub cache_to: Option<CacheExport>,
-    /// Limits of the user; `None` for admins and for users of the node itself.
+    /// Restrictions that the cluster puts on the build of a non-admin user. `None` for admins, and for local
+    /// users of the node.
     pub limits: Option<UserLimits>,
 }
 
@@ -173,6 +174,7 @@ pub struct BuiltImage {
     pub remote_blobs: Vec<(ImageName, Descriptor)>,
     /// Credentials of the build by registry, for downloading these layers.
     credentials: BTreeMap<String, Credentials>,
+    /// Protects the image's blobs from garbage collection.
     pins: Pins,
 }
 
@@ -180,7 +182,8 @@ pub struct BuiltImage {
 #[derive(Clone)]
 pub struct Builder {
     inner: Arc<Inner>,
-    /// The images of `inner`, with the registry clients of the builder's users.
+    /// The same image store as in `inner`, for access to registries. After `for_machine_users`, this handle
+    /// does not use the cluster's registry logins.
     images: Images,
 }
 
@@ -200,8 +203,9 @@ struct Inner {
     /// Locks by name of the cache in `--mount=type=cache`.
     cache_mount_locks: KeyedLocks<String>,
     cache_mount_leases: CacheLeases,
+    /// Downloads the URLs of `ADD`.
     fetcher: fetch::Fetcher,
-    /// Fetcher for users who may not use the node's network.
+    /// Like `fetcher`, but refuses local addresses. For users who may not use the node's network.
     remote_fetcher: fetch::Fetcher,
 }
 
@@ -229,7 +233,8 @@ impl Builder {
         }
         for entry in std::fs::read_dir(&cache_mounts)? {
             let entry = entry?;
-            // An interrupted process has left a temporary directory. The names of caches are digests.
+            // The names of caches are digests. So a name that starts with `.` is a temporary directory, which
+            // an interrupted process has left behind.
             if entry.file_type()?.is_dir() && entry.file_name().as_encoded_bytes().starts_with(b".") {
                 wharf_image::remove_tree(&entry.path())?;
             }
@@ -280,7 +285,7 @@ impl Builder {
     }
 
     /// Returns a handle to the same builder whose pulls do not use the cluster's registry logins. It is for
-    /// users who may not use these logins.
+    /// local users of the node's machine, who may not use these logins.
     #[must_use]
     pub fn for_machine_users(self) -> Self {
         Builder { images: self.images.for_machine_users(), inner: self.inner }
@@ -299,7 +304,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Reads caches from registries. An unusable cache only makes the build slower.
+    /// Reads the caches of `--cache-from` from registries. A cache that cannot be read is reported as a note
+    /// and skipped, because that only makes the build slower.
     async fn read_remote_caches(
         &self,
         spec: &BuildSpec,
@@ -322,7 +328,8 @@ impl Builder {
         remote_records
     }
 
-    /// Downloads missing blobs of an image, so that it can be pushed or saved.
+    /// Downloads the layers of a built image that are still only in the registries of its base images, so
+    /// that the image can be pushed or saved.
     ///
     /// # Errors
     /// If a blob cannot be downloaded.
@@ -355,7 +362,7 @@ impl Builder {
     }
 }
 
-/// Formats seconds since 1970 in the format of the image spec.
+/// Formats seconds since 1970 as RFC 3339, as the image spec requires. A time out of range is clamped.
 pub fn rfc3339(seconds: i64) -> String {
     let limit = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
     format!("{:.0}", Timestamp::from_second(seconds).unwrap_or(limit))

@@ -19,23 +19,9 @@ pub(crate) fn take_flags(text: &str, escape: char) -> (Vec<Flag>, &str) {
     let mut flags = Vec::new();
     let mut rest = text.trim_start();
     while rest.starts_with("--") {
-        let mut word = String::new();
-        let mut quote = None;
-        let mut chars = rest.char_indices();
-        let mut end = rest.len();
-        while let Some((at, c)) = chars.next() {
-            match quote {
-                None if c.is_whitespace() => {
-                    end = at;
-                    break;
-                }
-                None if c == '"' || c == '\'' => quote = Some(c),
-                Some(q) if c == q => quote = None,
-                _ if c == escape => word.extend(chars.next().map(|(_, c)| c)),
-                _ => word.push(c),
-            }
-        }
-        rest = rest[end..].trim_start();
+        let (word, after_word) = take_unquoted_word(rest, escape);
+        rest = after_word.trim_start();
+        // `--` alone ends the flags.
         if word == "--" {
             break;
         }
@@ -43,9 +29,31 @@ pub(crate) fn take_flags(text: &str, escape: char) -> (Vec<Flag>, &str) {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (word.as_str(), None),
         };
-        flags.push(Flag { name: name[2..].to_owned(), value });
+        flags.push(Flag { name: name["--".len()..].to_owned(), value });
     }
     (flags, rest)
+}
+
+/// Returns the first word without its quotes and escape characters, and the text after that word. For
+/// example, `--chown="a b" src` gives `--chown=a b` and ` src`.
+fn take_unquoted_word(text: &str, escape: char) -> (String, &str) {
+    let mut word = String::new();
+    let mut open_quote = None;
+    let mut chars = text.char_indices();
+    while let Some((at, c)) = chars.next() {
+        match open_quote {
+            None if c.is_whitespace() => return (word, &text[at..]),
+            None if c == '"' || c == '\'' => open_quote = Some(c),
+            Some(quote) if c == quote => open_quote = None,
+            _ if c == escape => {
+                if let Some((_, escaped)) = chars.next() {
+                    word.push(escaped);
+                }
+            }
+            _ => word.push(c),
+        }
+    }
+    (word, "")
 }
 
 /// Parses a JSON list of strings. Returns `None` for other text.
@@ -59,8 +67,10 @@ pub(crate) fn split_list(text: &str) -> Vec<String> {
     parse_json_list(text).unwrap_or_else(|| text.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Splits a string at white space that is neither quoted nor escaped. Words keep their quotes and escapes,
-/// because these also control the replacement of variables. `Expander::expand_word` removes them with it.
+/// Splits a string at white space that is neither quoted nor escaped: `a="b c" d` gives `a="b c"` and `d`.
+///
+/// Words keep their quotes and escapes, because these also control the replacement of variables.
+/// `Expander::expand_word` removes them later, when it replaces the variables.
 pub(crate) fn split_quoted_words(text: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
@@ -134,7 +144,8 @@ pub(crate) fn parse_pairs(text: &str, escape: char) -> Result<Vec<(String, Strin
 
 /// Splits a line of comma-separated values, which can be quoted.
 pub(crate) fn split_comma_separated(text: &str) -> Vec<String> {
-    let mut fields = vec![String::new()];
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut quoted = false;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -142,18 +153,13 @@ pub(crate) fn split_comma_separated(text: &str) -> Vec<String> {
             // Between quotes, two quotes stand for a literal quote.
             '"' if quoted && chars.peek() == Some(&'"') => {
                 chars.next();
-                push_character(&mut fields, '"');
+                field.push('"');
             }
             '"' => quoted = !quoted,
-            ',' if !quoted => fields.push(String::new()),
-            c => push_character(&mut fields, c),
+            ',' if !quoted => fields.push(std::mem::take(&mut field)),
+            c => field.push(c),
         }
     }
+    fields.push(field);
     fields
-}
-
-fn push_character(fields: &mut [String], c: char) {
-    if let Some(field) = fields.last_mut() {
-        field.push(c);
-    }
 }

@@ -1,4 +1,5 @@
-//! Cached results of steps by cache key, with one small file for each. The image store contains the layers.
+//! The build cache: the result of each build step, by its cache key. Each result is a small file `KEY.json`
+//! that refers to the step's layer. The layer itself is in the image store.
 
 use std::fs;
 use std::io;
@@ -55,6 +56,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
+    /// Reads all records. Deletes damaged files, and the least recently used records beyond `MAX_RECORDS`.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         let mut found = Vec::new();
@@ -91,7 +93,8 @@ impl Cache {
 
     pub(crate) fn get(&self, key: &Digest) -> Option<Arc<Record>> {
         let record = self.records.read().get(key).cloned()?;
-        // The time of the last use only affects the order of removal.
+        // The modification time records the last use. It only affects which records `open` removes, so a
+        // failure is ignored.
         let _ = fs::File::open(self.path(key)).and_then(|file| file.set_modified(SystemTime::now()));
         Some(record)
     }
@@ -105,7 +108,8 @@ impl Cache {
     /// Removes a record that is unusable, because its layer is no longer available.
     pub(crate) fn remove(&self, key: &Digest) {
         self.records.write().remove(key);
-        // If the removal fails, the record is found to be unusable again.
+        // A failure is harmless: the record comes back at the next start, and is then found to be unusable
+        // again.
         let _ = fs::remove_file(self.path(key));
     }
 }

@@ -20,6 +20,7 @@ pub(super) type CacheLease = Arc<()>;
 pub(super) struct CacheLeases(Mutex<BTreeMap<String, Weak<()>>>);
 
 impl CacheLeases {
+    /// Returns a lease on the cache with this name. Concurrent steps share one lease.
     pub(super) fn acquire(&self, name: &str) -> CacheLease {
         let mut leases = self.0.lock();
         leases.retain(|_, lease| lease.strong_count() > 0);
@@ -34,7 +35,7 @@ impl CacheLeases {
         let mut freed = 0;
         for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
             let name = entry.file_name().to_string_lossy().into_owned();
-            // Temporary directories belong to running builds.
+            // A name that starts with `.` is not a cache, but a temporary directory that is in use.
             if name.starts_with('.') {
                 continue;
             }
@@ -51,7 +52,7 @@ impl CacheLeases {
                 renamed => renamed?,
             }
             drop(leases);
-            // The size is only reported.
+            // The size is only reported to the user, so a failure to measure it is ignored.
             freed += measure_files(trash.path()).unwrap_or_default();
             trash.close()?;
         }

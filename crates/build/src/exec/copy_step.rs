@@ -43,57 +43,47 @@ struct FetchedSources {
 
 /// Copies files, unless the result is cached.
 pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<StepResult> {
-    // With `--link`, a step does not depend on the earlier layers of its stage. These layers define the IDs
-    // of user names, so `--link` is ignored if `--chown` contains a name.
-    let is_numeric = |owner: &String| owner.bytes().all(|b| b.is_ascii_digit() || b == b':');
-    let earlier_layers = if copy.link && copy.chown.as_ref().is_none_or(is_numeric) {
-        EarlierLayers::Ignored
-    } else {
-        EarlierLayers::Used
-    };
-    let mut key = stage.new_key("copy", earlier_layers);
-    key.add_number(RULES_VERSION);
-    key.add_text(&copy.destination).add_number(copy.into_directory.into()).add_number(copy.parents.into());
-    key.add_text(copy.chown.as_deref().unwrap_or_default()).add_text(&format!("{:?}", copy.chmod));
+    let earlier_layers = find_earlier_layers_use(copy);
+    let base_key = new_base_key(stage, copy, earlier_layers);
     // Keys under which the result will be stored.
     let mut keys = Vec::new();
+
+    // Key 1: equal layers contain equal files, so the files need not be read. Files of a context have no
+    // layers.
     let source_layers = stage.find_source_layers(&copy.origin).await?;
     if let Some(source_layers) = &source_layers {
-        // Equal layers contain equal files, so the files need not be read.
-        let mut layers_key = key.clone();
-        layers_key
-            .add_text("layers")
-            .add_digests(source_layers)
-            .add_text(&format!("{:?}", copy.sources))
-            .add_texts(&copy.exclude);
-        let layers_key = layers_key.finish();
+        let layers_key = new_layers_key(&base_key, copy, source_layers);
         if let Some(step_result) = stage.find_cached(&layers_key).await {
             return Ok(step_result);
         }
         keys.push(layers_key);
     }
 
+    // Key 2: equal commits contain equal files, so the files need not be downloaded.
     let state = &stage.state;
     let mut repositories = open_repositories(state, copy).await?;
-    // Equal commits contain equal files, so the files need not be downloaded.
-    if let Some(commits_key) = new_commits_key(&key, copy, &repositories)
+    if let Some(commits_key) = new_commits_key(&base_key, copy, &repositories)
         && let Some(step_result) = stage.find_cached(&commits_key).await
     {
         return Ok(step_result);
     }
 
+    // The files are needed, so mount or download the sources.
     let source_rootfs = match source_layers {
         None => None,
         Some(layers) => Some(TemporaryRootFs::mount(&state.inner.images, layers).await?),
     };
     let mut fetched = FetchedSources { files: fetch_urls(state, copy).await?, checkouts: Vec::new() };
     for (source, repository) in &mut repositories {
-        // The files can be large, so they are stored on disk instead of in memory.
+        // A checkout can be large, so it goes into the directory of the cache mounts, which is on disk, and
+        // not into the scratch directory, which is in memory.
         let checkout = repository.check_out(&state.inner.cache_mounts).await?;
         fetched.checkouts.push((source.clone(), checkout));
     }
     // The key is computed again, because a branch may have moved to a new commit before the download.
-    keys.extend(new_commits_key(&key, copy, &repositories));
+    if let Some(commits_key) = new_commits_key(&base_key, copy, &repositories) {
+        keys.push(commits_key);
+    }
 
     let task = CopyTask {
         state: state.clone(),
@@ -101,16 +91,19 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
         fetched: Arc::new(fetched),
         source_rootfs: source_rootfs.as_ref().map(|mounted| mounted.rootfs.clone()),
     };
+    // Key 3: the selected files themselves.
     let selecting_task = task.clone();
     let (target_files, files_key) = run_blocking(move || {
         let copy = &selecting_task.copy;
         let target_files = selecting_task.select_files(copy.into_directory)?;
         let keep_owner = copy.chown.is_none();
+        let mut key = base_key;
         target_files.add_to_key(&mut key, keep_owner, copy.chmod.as_ref())?;
         Ok((target_files, key.finish()))
     })
     .await?;
     keys.push(files_key);
+    // Writes the files into a new layer, unless the cache has a result by now.
     let step_result = stage.run_cached(&keys, earlier_layers, |rootfs| async move {
         run_blocking(move || task.write_files(target_files, &rootfs)).await
     });
@@ -119,6 +112,39 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
         mounted.remove().await?;
     }
     Ok(step_result)
+}
+
+/// Returns whether the step depends on the earlier layers of its stage. With `--link` it does not. But if
+/// `--chown` contains a name, the step needs `/etc/passwd` or `/etc/group` of these layers, so `--link` is
+/// ignored.
+fn find_earlier_layers_use(copy: &CopyStep) -> EarlierLayers {
+    let is_numeric = |owner: &String| owner.bytes().all(|b| b.is_ascii_digit() || b == b':');
+    if copy.link && copy.chown.as_ref().is_none_or(is_numeric) {
+        EarlierLayers::Ignored
+    } else {
+        EarlierLayers::Used
+    }
+}
+
+/// Returns the beginning that all three cache keys share. It describes where and how the files are written,
+/// but not the sources.
+fn new_base_key(stage: &StageBuild, copy: &CopyStep, earlier_layers: EarlierLayers) -> CacheKey {
+    let mut key = stage.new_key("copy", earlier_layers);
+    key.add_number(RULES_VERSION);
+    key.add_text(&copy.destination).add_number(copy.into_directory.into()).add_number(copy.parents.into());
+    key.add_text(copy.chown.as_deref().unwrap_or_default()).add_text(&format!("{:?}", copy.chmod));
+    key
+}
+
+/// Returns a cache key with the layers of the source stage or image, and the paths that are selected from
+/// them.
+fn new_layers_key(base_key: &CacheKey, copy: &CopyStep, source_layers: &[Digest]) -> Digest {
+    let mut key = base_key.clone();
+    key.add_text("layers")
+        .add_digests(source_layers)
+        .add_text(&format!("{:?}", copy.sources))
+        .add_texts(&copy.exclude);
+    key.finish()
 }
 
 /// Finds the commits of all Git repositories that are copied.
@@ -132,19 +158,21 @@ async fn open_repositories(state: &BuildState, copy: &CopyStep) -> Result<Vec<(G
     Ok(repositories)
 }
 
-/// Returns a cache key with the commits of the repositories. Returns `None` if there are other sources, too.
-/// `key` contains the rest of the step.
+/// Returns a cache key with the commits of the repositories. Returns `None` unless all sources are
+/// repositories.
 fn new_commits_key(
-    key: &CacheKey,
+    base_key: &CacheKey,
     copy: &CopyStep,
     repositories: &[(GitSource, Repository)],
 ) -> Option<Digest> {
     if repositories.is_empty() || repositories.len() < copy.sources.len() {
         return None;
     }
-    let mut key = key.clone();
+    let mut key = base_key.clone();
     key.add_text("commits").add_texts(&copy.exclude);
-    repositories.iter().for_each(|(_, repository)| repository.add_to_key(&mut key));
+    for (_, repository) in repositories {
+        repository.add_to_key(&mut key);
+    }
     Some(key.finish())
 }
 
@@ -155,6 +183,7 @@ async fn fetch_urls(state: &BuildState, copy: &CopyStep) -> Result<BTreeMap<Stri
         let CopySource::Url(url) = source else { continue };
         let store = &state.inner.files;
         let inner = &state.inner;
+        // `remote_fetcher` refuses the addresses of this machine's local services.
         let fetcher = if state.spec.may_use_host_network() { &inner.fetcher } else { &inner.remote_fetcher };
         let fetched = fetcher.fetch(url, copy.checksum.as_deref(), store).await?;
         let content = Content::File(store.path(&fetched.digest), Some(fetched.digest));
@@ -167,7 +196,7 @@ async fn fetch_urls(state: &BuildState, copy: &CopyStep) -> Result<BTreeMap<Stri
     Ok(fetched_files)
 }
 
-/// Returns the last segment of a URL's path, which can be empty.
+/// Returns the last segment of a URL's path, which can be empty: `https://host/a/b.tar?x=1` gives `b.tar`.
 fn file_name_in_url(url: &str) -> &str {
     let without_query = url.split(['?', '#']).next().unwrap_or(url);
     let Some((_scheme, host_and_path)) = without_query.split_once("://") else { return "" };
@@ -210,6 +239,7 @@ impl CopyTask {
         for source in &copy.sources {
             match source {
                 CopySource::Path(path) => add_source(&selection, path, &mut target_files)?,
+                // A heredoc.
                 CopySource::Document { name, content } => {
                     let node = FileNode {
                         kind: NodeKind::File(Content::Text(content.clone())),
@@ -234,7 +264,8 @@ impl CopyTask {
         Ok(target_files)
     }
 
-    /// Adds the files of a Git repository. Only their executable bits are preserved, as in Docker.
+    /// Adds the files of a Git repository. As in Docker, they belong to root, and have the mode 0755, or 0644
+    /// if they are regular files that are not executable.
     fn add_repository(&self, source: &GitSource, target_files: &mut TargetFiles) -> Result<()> {
         let checkout = self.fetched.checkouts.iter().find(|(fetched, _)| fetched == source);
         let (_, checkout) =
@@ -263,6 +294,7 @@ impl CopyTask {
         Ok(())
     }
 
+    /// Adds the downloaded file of a URL, as a file or as an archive to unpack.
     fn add_fetched_file(
         &self,
         url: &str,
@@ -294,7 +326,8 @@ impl CopyTask {
     fn write_files(&self, mut target_files: TargetFiles, rootfs: &Path) -> Result<()> {
         let copy = &*self.copy;
         let root = TargetRoot::open(rootfs)?;
-        // If the destination is an existing directory, files are copied into it under their names.
+        // Only now does it show whether the destination is an existing directory. If so, files keep their
+        // names and go into it, so they are selected again with that rule.
         if !copy.into_directory && !copy.parents && root.is_directory(&copy.destination) {
             target_files = self.select_files(true)?;
         }

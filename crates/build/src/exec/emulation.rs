@@ -41,8 +41,9 @@ struct Emulator {
 /// Checks that this node can run programs for a platform. `directory` is usually [`EMULATORS_DIRECTORY`].
 pub(super) fn check_platform(platform: &Platform, directory: &Path) -> Result<()> {
     let host = Platform::host();
-    // `match_score` accepts what every such node can run, such as 386 on amd64. A newer variant of the node's
-    // own architecture may run, too, so it is not rejected.
+    // No emulator is needed in two cases:
+    // * The architecture is the node's own. Its variant is not checked, because a newer variant may run, too.
+    // * `match_score` knows that every such node can run the platform, such as 386 on amd64.
     let is_native = platform.os == host.os && platform.architecture == host.architecture;
     if is_native || host.match_score(platform).is_some() {
         return Ok(());
@@ -76,8 +77,16 @@ fn read_emulators(directory: &Path) -> Vec<Emulator> {
     entries.filter_map(|entry| parse_emulator(&read(&entry.path()))).collect()
 }
 
-/// Parses the description of an emulator. Returns `None` if it is disabled, or not for programs of an
+/// Parses the file of one emulator. Returns `None` if it is disabled, or not for ELF programs of a known
 /// architecture.
+///
+/// ```text
+/// enabled
+/// interpreter /usr/bin/qemu-aarch64-static
+/// flags: OCF
+/// offset 0
+/// magic 7f454c460201010000000000000000000200b700
+/// ```
 fn parse_emulator(text: &str) -> Option<Emulator> {
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let magic = hex::decode(field("magic ")?).ok()?;
@@ -88,7 +97,9 @@ fn parse_emulator(text: &str) -> Option<Emulator> {
     let machine = if order == 2 { u16::from_be_bytes(machine) } else { u16::from_le_bytes(machine) };
     let is_usable =
         text.lines().next() == Some("enabled") && field("offset ") == Some("0") && magic.starts_with(&ELF);
-    let (.., architecture) = *MACHINES.iter().find(|(c, o, m, _)| (*c, *o, *m) == (class, order, machine))?;
+    let (.., architecture) = *MACHINES.iter().find(|(known_class, known_order, known_machine, _)| {
+        (*known_class, *known_order, *known_machine) == (class, order, machine)
+    })?;
     let is_open = field("flags:").is_some_and(|flags| flags.contains('F'));
     is_usable.then_some(Emulator { architecture, is_open })
 }

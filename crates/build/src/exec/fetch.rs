@@ -43,6 +43,7 @@ impl Fetcher {
         Fetcher { is_remote_only: true, ..Fetcher::default() }
     }
 
+    /// Returns the HTTP client, and creates it on the first call.
     fn client(&self) -> Result<reqwest::Client> {
         let mut client = self.client.lock();
         if let Some(client) = &*client {
@@ -71,7 +72,7 @@ impl Fetcher {
         checksum: Option<&str>,
         store: &FileStore,
     ) -> Result<FetchedFile> {
-        // The request reports an invalid URL.
+        // An invalid URL is not checked here. The request below fails for it anyway.
         if self.is_remote_only
             && let Ok(parsed) = url.parse()
         {
@@ -80,18 +81,10 @@ impl Fetcher {
         let expected = checksum
             .map(|text| text.parse::<Digest>().with_context(|| format!("--checksum={text:.80}")))
             .transpose()?;
-        if let Some(digest) = expected {
-            let mtime_path = time_path(store, &digest, url);
-            let store = store.clone();
-            let find_stored_mtime = move || {
-                if !store.contains_intact(&digest) {
-                    return Ok(None);
-                }
-                Ok(std::fs::read_to_string(mtime_path).ok().and_then(|time| time.parse().ok()))
-            };
-            if let Some(mtime) = run_blocking(find_stored_mtime).await? {
-                return Ok(FetchedFile { digest, mtime });
-            }
+        if let Some(digest) = expected
+            && let Some(mtime) = find_stored_mtime(store, digest, url).await?
+        {
+            return Ok(FetchedFile { digest, mtime });
         }
         let response =
             self.client()?.get(url).send().await.map_err(|e| anyhow!("{url}: {}", find_cause(&e)))?;
@@ -108,12 +101,27 @@ impl Fetcher {
             }
         }
         let (digest, _) = incoming.commit(expected.as_ref()).with_context(|| url.to_owned())?;
+        // Only a download with `--checksum` can be reused, so only its time is saved.
         if expected.is_some() {
             let written = std::fs::write(time_path(store, &digest, url), mtime.to_string());
             written.with_context(|| format!("cannot store {url}"))?;
         }
         Ok(FetchedFile { digest, mtime })
     }
+}
+
+/// Returns the modification time of an earlier download of `url`, if the store still has both its content and
+/// that time.
+async fn find_stored_mtime(store: &FileStore, digest: Digest, url: &str) -> Result<Option<i64>> {
+    let mtime_path = time_path(store, &digest, url);
+    let store = store.clone();
+    run_blocking(move || {
+        if !store.contains_intact(&digest) {
+            return Ok(None);
+        }
+        Ok(std::fs::read_to_string(mtime_path).ok().and_then(|time| time.parse::<i64>().ok()))
+    })
+    .await
 }
 
 /// Returns the path of the file with the modification time of a stored download. Another URL can have the

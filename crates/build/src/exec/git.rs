@@ -26,7 +26,7 @@ use crate::tree::{FileTree, NodeKind};
 
 /// Reference to the default branch, if the server does not report its name.
 const HEAD: &str = "HEAD";
-/// Commit that was downloaded last.
+/// Git's name for the reference that was fetched last.
 const FETCH_HEAD: &str = "FETCH_HEAD";
 /// Settings for all repositories. Reference logs would contain the name of the node. A connection fails if it
 /// transfers less than 1000 bytes per second for a minute.
@@ -66,9 +66,10 @@ impl Repository {
             }
             reference => {
                 let name = reference.as_deref().unwrap_or(HEAD);
-                // With this suffix, `git` means the commit that an annotated tag refers to.
-                let tag = format!("{name}^{{}}");
-                let arguments = ["ls-remote", "--symref", "--", &source.remote, name, &tag];
+                // `NAME^{}` is Git's name for the commit that an annotated tag refers to, so both names are
+                // requested.
+                let tagged_commit = format!("{name}^{{}}");
+                let arguments = ["ls-remote", "--symref", "--", &source.remote, name, &tagged_commit];
                 let listed = git.run(None, &arguments).await.map_err(|e| git.describe_error(source, &e))?;
                 let found = find_reference(&listed, reference.as_deref());
                 found.with_context(|| format!("{} has no branch or tag {name}", source.public_remote()))?
@@ -106,8 +107,8 @@ impl Repository {
         }
     }
 
-    /// Downloads the files of the commit. If the reference has changed since [`Repository::open`], the new
-    /// commit is used.
+    /// Downloads the files of the commit into a temporary directory below `parent`. If the reference has
+    /// changed since [`Repository::open`], the new commit is used.
     pub(super) async fn check_out(&mut self, parent: &Path) -> Result<Checkout> {
         let directory = new_directory(parent)?;
         let downloaded = self.download(directory.path()).await;
@@ -117,7 +118,8 @@ impl Repository {
         let path = self.source.directory.clone();
         let remote = self.source.public_remote();
         let root = run_blocking(move || {
-            // A symbolic link cannot lead out of the repository.
+            // The source can name a subdirectory. `FileTree` resolves it so that symbolic links cannot lead
+            // out of the repository.
             let found = FileTree::Directory(repository.clone()).resolve(&path)?;
             match found {
                 Some((resolved_path, node)) if node.kind == NodeKind::Directory => {
@@ -129,7 +131,8 @@ impl Repository {
         Ok(Checkout { root: root.await?, _directory: directory })
     }
 
-    /// Downloads and checks out the commit. Returns the ID of the tag, or of the commit itself.
+    /// Downloads and checks out the commit, and updates `self.commit`. Returns the ID that the reference
+    /// points to directly: that of an annotated tag, or else that of the commit.
     async fn download(&mut self, directory: &Path) -> Result<String, GitError> {
         let repository = Some(directory);
         // Commit IDs with 64 digits are SHA-256 digests.
@@ -138,6 +141,8 @@ impl Repository {
             init.push("--object-format=sha256");
         }
         self.git.run(repository, &init).await?;
+        // `.git` may be copied into the image, so `origin` gets the address without credentials. The
+        // downloads name the full address instead.
         let public_remote = self.source.public_remote();
         self.git.run(repository, &["remote", "add", "origin", &public_remote]).await?;
         let target = if is_commit_id(&self.reference) {
@@ -145,8 +150,8 @@ impl Repository {
             self.reference.clone()
         } else {
             let name = &self.reference;
-            // The reference is stored under its own name, so that it exists if `.git` is copied into the
-            // image.
+            // `+NAME:NAME` also stores the reference under its own name, so that it exists if `.git` is
+            // copied into the image.
             let refspec = if name == HEAD { name.clone() } else { format!("+{name}:{name}") };
             self.fetch(directory, &[&refspec]).await?;
             FETCH_HEAD.to_owned()
@@ -208,14 +213,16 @@ struct ResolvedReference {
 /// COMMIT                  refs/tags/v1^{}    the commit of an annotated tag
 /// ```
 fn find_reference(listed: &str, wanted: Option<&str>) -> Option<ResolvedReference> {
-    let find = |name: &str| {
+    // Returns the ID in the line for the reference `name`.
+    let find_id = |name: &str| {
         let mut lines = listed.lines().filter_map(|line| line.split_once('\t'));
         lines.find(|(value, found)| *found == name && !value.starts_with("ref: ")).map(|(value, _)| value)
     };
     let Some(wanted) = wanted else {
+        // Not every server names its default branch in a line with `ref:`.
         let mut lines = listed.lines().filter_map(|line| line.strip_prefix("ref: ")?.split_once('\t'));
         let branch = lines.find(|(_, name)| *name == HEAD).map_or(HEAD, |(branch, _)| branch);
-        let commit = find(HEAD)?;
+        let commit = find_id(HEAD)?;
         return Some(ResolvedReference {
             name: branch.to_owned(),
             object: commit.to_owned(),
@@ -228,10 +235,10 @@ fn find_reference(listed: &str, wanted: Option<&str>) -> Option<ResolvedReferenc
         format!("refs/heads/{wanted}"),
         format!("refs/tags/{wanted}"),
     ];
-    // The name as written is only tried if it is a full name.
+    // The filter only affects the name as written, which is tried only if it is a full name or `HEAD`.
     names.into_iter().filter(|name| name.starts_with("refs/") || name == HEAD).find_map(|name| {
-        let object = find(&name)?.to_owned();
-        let commit = find(&format!("{name}^{{}}")).map_or_else(|| object.clone(), str::to_owned);
+        let object = find_id(&name)?.to_owned();
+        let commit = find_id(&format!("{name}^{{}}")).map_or_else(|| object.clone(), str::to_owned);
         Some(ResolvedReference { name, object, commit })
     })
 }
@@ -254,6 +261,9 @@ struct Git {
 }
 
 impl Git {
+    /// Prepares an environment that is isolated from the node's configuration: an own home directory, the
+    /// credentials from the build's secrets, the node's proxy variables, and the client's SSH agent if the
+    /// source uses SSH.
     fn new(state: &BuildState, source: &GitSource) -> Result<Self> {
         let search_path = std::env::var_os("PATH").unwrap_or_default();
         check_program("git", "git", &search_path)?;
@@ -269,19 +279,26 @@ impl Git {
             ("HOME", home.path().into()),
             ("GIT_TERMINAL_PROMPT", "0".into()),
             ("GIT_CONFIG_NOSYSTEM", "1".into()),
-            // In particular, a submodule cannot be a directory of this node.
+            // `file` is not allowed, so that a submodule cannot be a directory of this node.
             ("GIT_ALLOW_PROTOCOL", "http:https:git:ssh".into()),
             // A submodule may use SSH even if its repository does not.
             ("GIT_SSH_COMMAND", format_ssh_command(&state.inner.known_hosts).into()),
         ];
-        env.extend(PROXIES.iter().filter_map(|name| Some((*name, std::env::var_os(name)?))));
+        for name in PROXIES {
+            if let Some(value) = std::env::var_os(name) {
+                env.push((name, value));
+            }
+        }
         let mut agent = None;
         if source.uses_ssh() {
             check_program("ssh", "openssh-client", &search_path)?;
-            // Only root of this node can use the socket.
+            // The owner 0:0 and the mode 0600 let only root of this node use the socket. There is no socket
+            // if the client forwards no SSH agent.
             let listening = state.spec.ssh.listen(DEFAULT_ID, scratch, (0, 0), 0o600);
             agent = listening.context("cannot create the socket of an SSH agent")?;
-            env.extend(agent.as_ref().map(|agent| ("SSH_AUTH_SOCK", agent.path().into())));
+            if let Some(agent) = &agent {
+                env.push(("SSH_AUTH_SOCK", agent.path().into()));
+            }
         }
         Ok(Git { env, agent, _home: home })
     }
@@ -327,9 +344,14 @@ fn new_directory(parent: &Path) -> Result<TempDirectory> {
     TempDirectory::new_in(parent).context("cannot create a temporary directory")
 }
 
-/// Returns the setting with the `Authorization` header for the server of a repository. As in BuildKit, a
-/// secret with the ID `GIT_AUTH_HEADER` is the header, and `GIT_AUTH_TOKEN` a token. IDs that end in `.HOST`
-/// have precedence.
+/// Returns the Git setting that sends an `Authorization` header to the HTTP server of a repository, or `None`
+/// if there is no header. `secret` looks up a secret of the build by its ID. As in BuildKit, the first of
+/// these secrets is used:
+///
+/// 1. `GIT_AUTH_HEADER.HOST`, which is the header's value;
+/// 2. `GIT_AUTH_TOKEN.HOST`, which is a token;
+/// 3. `GIT_AUTH_HEADER`;
+/// 4. `GIT_AUTH_TOKEN`.
 fn format_authorization<'a>(source: &GitSource, secret: impl Fn(&str) -> Option<&'a [u8]>) -> Option<String> {
     let (scheme, host) = source.http_host()?;
     let find_header = |suffix: &str| {
@@ -351,6 +373,7 @@ fn format_authorization<'a>(source: &GitSource, secret: impl Fn(&str) -> Option<
 /// first time, and must be the same from then on. `/etc/ssh/ssh_known_hosts` of the node is read, too, but
 /// not the private keys of its users.
 fn format_ssh_command(known_hosts: &Path) -> String {
+    // Git runs the command through a shell, so single quotes in the path are escaped.
     let file = known_hosts.display().to_string().replace('\'', "'\\''");
     format!(
         "ssh -F /dev/null -o IdentityFile=/dev/null -o BatchMode=yes -o ConnectTimeout=30 \
@@ -358,7 +381,8 @@ fn format_ssh_command(known_hosts: &Path) -> String {
     )
 }
 
-/// Checks that a program is installed.
+/// Checks that a program is in one of the directories of `search_path`. `package` is its Debian package, for
+/// the error.
 fn check_program(program: &str, package: &str, search_path: &OsStr) -> Result<()> {
     let mut paths = std::env::split_paths(search_path).map(|directory: PathBuf| directory.join(program));
     if paths.any(|path| path.is_file()) {

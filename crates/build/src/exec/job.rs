@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 use wharf_image::formats::config::{ConfigFile, History};
 use wharf_image::formats::manifest::{Descriptor, MAX_DOCUMENT_SIZE};
 use wharf_image::{
@@ -38,7 +39,7 @@ pub(super) struct StageResult {
     pub args: BTreeMap<String, String>,
     pub history: Vec<History>,
     pub layers: Vec<CreatedLayer>,
-    /// Chain IDs of the layers.
+    /// OCI chain ID for each layer: a digest that identifies the layer together with all layers below it.
     pub chain_ids: Vec<Digest>,
     /// Creation time of the last layer.
     pub created: Option<String>,
@@ -51,16 +52,18 @@ pub(super) type StageFuture = Shared<BoxFuture<'static, Result<Arc<StageResult>,
 
 /// State that all stages of a build share.
 pub(super) struct BuildState {
+    /// Stores and caches that all builds of this node share.
     pub inner: Arc<Inner>,
-    /// The images of `inner`, with the registry clients of the build's user.
+    /// The same image store as in `inner`, but with only those registry logins that the build's user may use.
     pub images: Images,
     pub spec: BuildSpec,
     pub events: Arc<dyn EventHandler>,
     /// Content that garbage collection must keep while the build or its result is in use.
     pub pins: Pins,
-    /// Records of caches in registries.
+    /// Cached results that were imported from registries with `--cache-from`.
     pub remote_records: RemoteRecords,
-    /// Results of steps by cache key, whether created or cached.
+    /// Results of this build's steps by cache key, whether created or cached. They are exported for
+    /// `--cache-to`.
     pub records: Mutex<BTreeMap<Digest, Record>>,
     /// Number of steps that have started.
     started_steps: AtomicU32,
@@ -120,6 +123,8 @@ impl BuildState {
         }
     }
 
+    /// Pulls an image, protects it from garbage collection, and describes it as if it were the result of a
+    /// stage.
     async fn pull_image(&self, name: &str, platform: &Platform) -> Result<StageResult> {
         let images = &self.images;
         let image_name: ImageName =
@@ -152,9 +157,11 @@ impl BuildState {
         })
     }
 
-    /// Returns the name under which a base image is stored on this node. An image for another platform is
-    /// stored under its digest, so that the tag keeps referring to the image that containers of this node
-    /// use.
+    /// Returns the name under which a base image is pulled and stored on this node.
+    ///
+    /// Usually that is `name`. But a tag must keep referring to the image that this node's containers use, so
+    /// an image for a platform that this node cannot run gets a name with a digest. That digest is taken from
+    /// the newest such image that is already stored. Without one, or with `--pull`, the registry is asked.
     async fn choose_stored_name(
         &self,
         name: ImageName,
@@ -225,9 +232,13 @@ impl Job {
     /// Builds the required stages in parallel, and returns the result of the target stage.
     pub(super) async fn run(&self) -> Result<Arc<StageResult>, BuildError> {
         let graph = &self.state.spec.graph;
-        let needed = graph.needed.iter().map(|index| tokio::spawn(self.stages[*index].clone()));
-        let tasks: Vec<_> = needed.map(tokio_util::task::AbortOnDropHandle::new).collect();
+        // Each needed stage gets its own tokio task, so that it starts before a later stage awaits it.
+        let mut tasks = Vec::new();
+        for index in &graph.needed {
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(self.stages[*index].clone())));
+        }
         let results = tasks.into_iter().map(|task| async move {
+            // Joining fails if the task has panicked or was cancelled.
             task.await.unwrap_or_else(|_| Err(wharf_image::ImagesError::Stopped.into()))
         });
         // After the first error, the other tasks are dropped, which aborts them.

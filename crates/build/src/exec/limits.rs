@@ -17,9 +17,11 @@ pub struct UserLimits {
 }
 
 impl BuildSpec {
-    /// Checks that a command may use a network. The host network gives access to the node's local services.
-    /// So the user must request it explicitly, in addition to the Dockerfile, and must have the permission
-    /// for it.
+    /// Checks that a command may use a network. Only the host network is restricted, because it gives access
+    /// to the node's local services. A Dockerfile alone cannot request it. It needs both of these:
+    ///
+    /// * the user has asked for it, with `--allow network.host` or with `--network host` for the whole build;
+    /// * the user is an admin, or has the permission for it.
     pub(super) fn check_network(&self, network: RunNetwork) -> Result<()> {
         if network != RunNetwork::Host {
             return Ok(());
@@ -43,7 +45,8 @@ impl BuildSpec {
         self.limits.as_ref().is_none_or(|limits| limits.host_network)
     }
 
-    /// Checks that commands do not get a higher priority than the programs of the node.
+    /// Checks that the commands of a non-admin user cannot get a higher scheduling priority than the
+    /// processes of the node. The limits `rtprio` and `nice` would allow that.
     pub(super) fn check_ulimits(&self) -> Result<()> {
         if self.limits.is_none() {
             return Ok(());
@@ -58,8 +61,8 @@ impl BuildSpec {
     }
 
     /// Returns the key under which this node stores the result of a step, or a cache mount. For non-admin
-    /// users, the key includes their scope. This prevents cache poisoning: by importing a cache, a user can
-    /// store any result under any key.
+    /// users, the key includes their scope. By importing a cache, a user can store any result under any key.
+    /// So without the scope, one user could poison the cache of others.
     pub(super) fn apply_cache_scope(&self, key: &Digest) -> Digest {
         match &self.limits {
             Some(limits) => Digest::of(format!("scope\0{key}\0{}", limits.cache_scope).as_bytes()),

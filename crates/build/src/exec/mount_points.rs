@@ -53,7 +53,7 @@ impl MountPoints {
             MountPoints { rootfs: rootfs.to_owned(), created: Vec::new(), parents: Vec::new() };
         let default_targets = DEFAULT_TARGETS.map(|(path, kind)| (path.to_owned(), kind)).into_iter();
         for (target, kind) in default_targets.chain(additional.iter().cloned()) {
-            // Without this, `..` would lead out of the root file system.
+            // Removes `..` from the path, which could otherwise lead out of the root file system.
             let target = resolve_path("/", &target);
             // These directories are mounts, so their content is not part of the image.
             if ["/proc/", "/sys/", "/dev/"].iter().any(|mount| target.starts_with(mount)) {
@@ -64,6 +64,8 @@ impl MountPoints {
         Ok(mount_points)
     }
 
+    /// Creates each missing component of the absolute path `target`, and records it together with the times
+    /// of its parent.
     fn create_missing(&mut self, rootfs: &Path, target: &str, kind: TargetKind) -> io::Result<()> {
         let parts: Vec<&str> = target.split('/').filter(|part| !part.is_empty()).collect();
         let mut current = rootfs.to_owned();
@@ -71,8 +73,8 @@ impl MountPoints {
             let parent = current.clone();
             current.push(part);
             match fs::symlink_metadata(&current) {
-                // The runtime creates what is missing behind a link, because it resolves links within the
-                // root file system.
+                // Following a link here could lead to the node's own files. So the rest of the path is left
+                // to the container runtime, which resolves links within the root file system.
                 Ok(metadata) if metadata.is_symlink() => return Ok(()),
                 Ok(_) => continue,
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -82,8 +84,8 @@ impl MountPoints {
             }
             let original_time = fs::metadata(&parent)?.modified()?;
             let is_parent = i + 1 < parts.len();
-            let kind = if is_parent { TargetKind::Directory } else { kind };
-            match kind {
+            let part_kind = if is_parent { TargetKind::Directory } else { kind };
+            match part_kind {
                 TargetKind::Directory => {
                     fs::create_dir(&current)?;
                     fs::set_permissions(&current, fs::Permissions::from_mode(0o755))?;
@@ -99,7 +101,7 @@ impl MountPoints {
                     self.parents.push(ParentDirectory { path: parent, original_time, time_after_creation });
                 }
             }
-            self.created.push((current.clone(), kind));
+            self.created.push((current.clone(), part_kind));
         }
         Ok(())
     }
@@ -109,6 +111,7 @@ impl MountPoints {
         // This check must come first, because the removals below also change the modification times.
         let untouched: Vec<&ParentDirectory> =
             self.parents.iter().filter(|parent| self.is_untouched(parent)).collect();
+        // In reverse order, so that a directory's content is removed before the directory.
         for (path, kind) in self.created.iter().rev() {
             let Ok(metadata) = fs::symlink_metadata(path) else { continue };
             if !self.has_no_links(path) {
@@ -145,8 +148,7 @@ impl MountPoints {
     /// Returns whether all parents are real directories. The command could have replaced a parent with a
     /// symbolic link that leads to files of the node.
     fn has_no_links(&self, path: &Path) -> bool {
-        let above = path.ancestors().skip(1).take_while(|above| *above != self.rootfs);
-        let mut above = above.map(fs::symlink_metadata);
-        above.all(|metadata| metadata.is_ok_and(|metadata| metadata.is_dir()))
+        let mut parents = path.ancestors().skip(1).take_while(|parent| *parent != self.rootfs);
+        parents.all(|parent| fs::symlink_metadata(parent).is_ok_and(|metadata| metadata.is_dir()))
     }
 }

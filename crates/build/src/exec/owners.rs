@@ -19,6 +19,7 @@ pub(super) fn resolve_owner(text: &str, tree: &FileTree<'_>) -> Result<(u32, u32
     // As in Docker, a numeric user has the group with the same number by default.
     let (uid, default_gid) = match user.parse::<u32>() {
         Ok(uid) => (uid, uid),
+        // `:group` has root as its user.
         Err(_) if user.is_empty() => (0, 0),
         Err(_) => {
             let fields = find_entry(tree, "etc/passwd", user)?;
@@ -52,7 +53,11 @@ pub(super) fn resolve_user_or_root(text: &str, tree: &FileTree<'_>) -> (u32, u32
     if group.is_empty() {
         return (uid, gid);
     }
-    (uid, resolve_owner(&format!(":{group}"), tree).map_or(gid, |(_, gid)| gid))
+    // With an empty user, only the group is looked up.
+    match resolve_owner(&format!(":{group}"), tree) {
+        Ok((_, found_gid)) => (uid, found_gid),
+        Err(_) => (uid, gid),
+    }
 }
 
 /// Returns the fields of the line for `name` in `/etc/passwd` or `/etc/group`.

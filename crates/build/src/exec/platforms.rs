@@ -10,7 +10,7 @@ use wharf_image::formats::manifest::Descriptor;
 use wharf_image::{Credentials, Digest, ImageName, ImageRecord, Pins, RegistryImage, Transfer};
 
 use super::cache::Record;
-use super::remote::{self, RemoteRecords};
+use super::remote::{self, CacheExport, RemoteRecords};
 use super::{BuildError, BuildSpec, Builder, BuiltImage, MAX_STORED_CONTEXT_SIZE, job, rfc3339};
 use crate::events::{Event, EventHandler};
 use crate::graph::BuildGraph;
@@ -35,8 +35,9 @@ struct SharedValues {
 }
 
 impl Builder {
-    /// Builds an image and stores it under its name. `spec` contains the graph for the first platform. With
-    /// `other_platforms`, the result is an index of images. Dropping the future cancels the build.
+    /// Builds an image and stores it under its name. `spec` contains the graph of stages for the first
+    /// platform, and `other_platforms` the graph for each further platform. With several platforms, the
+    /// result is an index of images. Dropping the future cancels the build.
     ///
     /// # Errors
     /// Returns the first error. The builds for other platforms are stopped.
@@ -56,27 +57,28 @@ impl Builder {
         let name = spec.name.clone();
         let cache_to = spec.cache_to.clone();
         let credentials = spec.credentials.clone();
-        let count = other_platforms.len() as u32 + 1;
+        let platform_count = other_platforms.len() as u32 + 1;
         let other_specs: Vec<BuildSpec> =
             other_platforms.into_iter().map(|graph| BuildSpec { graph, ..spec.clone() }).collect();
         let builds = std::iter::once(spec).chain(other_specs).zip(0..).map(|(spec, position)| {
             let platform = spec.graph.globals.get("TARGETPLATFORM").cloned().unwrap_or_default();
-            let events: Arc<dyn EventHandler> = match count {
+            // With several platforms, the events of each are marked with its name.
+            let platform_events: Arc<dyn EventHandler> = match platform_count {
                 1 => events.clone(),
-                _ => Arc::new(PlatformEvents { platform, position, count, events: events.clone() }),
+                count => Arc::new(PlatformEvents { platform, position, count, events: events.clone() }),
             };
-            self.build_platform(spec, events, &shared)
+            self.build_platform(spec, platform_events, &shared)
         });
         let platform_images = futures::future::try_join_all(builds).await?;
         let images_by_platform: Vec<Arc<ImageRecord>> =
             platform_images.iter().map(|built| built.image.clone()).collect();
+        // `target` is what the name refers to: the manifest of the only image, or a new index of all images.
         let (image, target) = match images_by_platform.as_slice() {
             [image] => (image.clone(), image.manifest.clone()),
             several => images.create_index(several, &name, &pins).await?,
         };
-        let layers = Vec::new();
-        let remote_blobs = Vec::new();
-        let mut built_image = BuiltImage { image, target, layers, remote_blobs, credentials, pins };
+        let mut built_image =
+            BuiltImage { image, target, layers: Vec::new(), remote_blobs: Vec::new(), credentials, pins };
         let mut step_records = BTreeMap::new();
         for platform_image in platform_images {
             built_image.layers.extend(platform_image.image.layers.iter().cloned());
@@ -84,16 +86,10 @@ impl Builder {
             step_records.extend(platform_image.records);
         }
         if let Some(export) = &cache_to {
-            let records = export.mode.select(step_records, &built_image.layers);
-            let credentials = &built_image.credentials;
-            let pins = &built_image.pins;
-            let exported = remote::write_cache(images, &export.name, &records, credentials, pins).await;
-            exported.map_err(|cause| BuildError::Cache {
-                name: export.name.familiar(),
-                cause: format!("{cause:#}"),
-            })?;
+            self.export_cache(export, step_records, &built_image).await?;
             events.handle_event(Event::Note(format!("cache exported to {}", export.name)));
         }
+        // Shrinks the store of context files in the background. The build does not wait for that.
         let files = self.inner.files.clone();
         tokio::task::spawn_blocking(move || {
             if let Err(error) = files.remove_least_recently_used(MAX_STORED_CONTEXT_SIZE) {
@@ -103,6 +99,21 @@ impl Builder {
         Ok(built_image)
     }
 
+    /// Uploads the results of the steps for `--cache-to`.
+    async fn export_cache(
+        &self,
+        export: &CacheExport,
+        step_records: BTreeMap<Digest, Record>,
+        built: &BuiltImage,
+    ) -> Result<(), BuildError> {
+        let records = export.mode.select(step_records, &built.layers);
+        let exported =
+            remote::write_cache(&self.images, &export.name, &records, &built.credentials, &built.pins).await;
+        exported
+            .map_err(|cause| BuildError::Cache { name: export.name.familiar(), cause: format!("{cause:#}") })
+    }
+
+    /// Runs the stages for one platform, and stores the resulting image.
     async fn build_platform(
         &self,
         spec: BuildSpec,
@@ -161,7 +172,7 @@ impl Builder {
         self.fetch_missing_blobs(built).await?;
         let images = &self.images;
         let credentials = images.push_client().credentials_or_stored(credentials, name).await;
-        // `None`: the caller reports only the start of the upload.
+        // `None`: no progress is reported, because the caller shows only the start of the upload.
         let transfer = Transfer::new(images.push_client().clone(), images.content().clone(), None);
         let to = RegistryImage { name, credentials: credentials.as_ref() };
         let pushed = transfer.upload(&built.target, to).await;
@@ -169,8 +180,8 @@ impl Builder {
     }
 }
 
-/// Passes on the events of the build for one platform. The numbers of its steps differ from the numbers of
-/// other platforms.
+/// Passes on the events of the build for one platform. It adds the platform to names and notes, and renumbers
+/// the steps so that they do not collide with those of other platforms.
 struct PlatformEvents {
     platform: String,
     /// Position of the platform, counted from 0.
@@ -187,7 +198,8 @@ impl EventHandler for PlatformEvents {
         let number = |step: u32| (step - 1) * self.count + self.position + 1;
         self.events.handle_event(match event {
             Event::Started { step, name, work } => {
-                // Instructions have names such as `[build 2/5] RUN make`.
+                // `[build 2/5] RUN make` becomes `[linux/arm64 build 2/5] RUN make`, and `pull alpine`
+                // becomes `pull alpine for linux/arm64`.
                 let name = match name.strip_prefix('[') {
                     Some(rest) => format!("[{} {rest}", self.platform),
                     None => format!("{name} for {}", self.platform),

@@ -32,7 +32,8 @@ pub struct CacheExport {
 }
 
 impl CacheMode {
-    /// Returns the records to export. `layers` are the layers of the image.
+    /// Returns the records to export: with `Min` only the steps whose layer is among `layers`, the layers of
+    /// the final image, and otherwise all steps.
     pub(super) fn select(
         self,
         mut records: BTreeMap<Digest, Record>,
@@ -40,7 +41,7 @@ impl CacheMode {
     ) -> BTreeMap<Digest, Record> {
         if self == CacheMode::Min {
             let exported: BTreeSet<Digest> = layers.iter().map(|layer| layer.digest).collect();
-            // Steps that changed no files need no space.
+            // A step that changed no files has no layer. It is kept too, because it needs no space.
             records
                 .retain(|_, record| record.layer().is_none_or(|layer| exported.contains(&layer.blob.digest)));
         }
