@@ -42,7 +42,8 @@ impl Expander<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Escapes {
     Remove,
-    /// A pattern has escapes of its own, and BuildKit also keeps them in the text that replaces a match.
+    /// For the parts of `${x/pattern/text}` and similar forms. The pattern interprets escapes itself later.
+    /// In the replacement text they are kept because BuildKit does so.
     Keep,
 }
 
@@ -68,7 +69,9 @@ impl Scanner<'_, '_> {
         self.rest.chars().next()
     }
 
-    /// Reads up to one of `stops`, which is not consumed, or to the end if there are none.
+    /// Expands the text up to the first of `stops`, which is not consumed. With an empty `stops`, expands all
+    /// remaining text. Stops are only used inside `${…}`, so reaching the end before one of them means that
+    /// the `}` is missing.
     fn read_until(&mut self, stops: &[char], escapes: Escapes) -> Result<String> {
         let mut out = String::new();
         while let Some(c) = self.peek() {
@@ -90,7 +93,9 @@ impl Scanner<'_, '_> {
                     if escapes == Escapes::Keep {
                         out.push(c);
                     }
-                    out.extend(self.next());
+                    if let Some(escaped) = self.next() {
+                        out.push(escaped);
+                    }
                 }
                 c => out.push(c),
             }
@@ -99,6 +104,9 @@ impl Scanner<'_, '_> {
         if stops.is_empty() { Ok(out) } else { Err(anyhow!("the }} after a ${{ is missing")) }
     }
 
+    /// Expands the text after an opening `"`, up to and including the closing one. As in a shell, only `"`,
+    /// `$` and the escape character can be escaped here. Before other characters, the escape character is
+    /// literal.
     fn read_double_quoted(&mut self, out: &mut String, escapes: Escapes) -> Result<()> {
         loop {
             match self.next() {
@@ -159,6 +167,7 @@ impl Scanner<'_, '_> {
                 self.depth -= 1;
                 return Ok(value.unwrap_or_default());
             }
+            // `${x:-word}`, `${x:+word}` and `${x:?word}`.
             Some(':') => {
                 let Some(modifier) = self.next() else { bail!("the }} after a ${{ is missing") };
                 let word = self.read_until(&['}'], Escapes::Remove)?;
@@ -206,8 +215,13 @@ impl Scanner<'_, '_> {
     }
 }
 
-/// Returns the result of `${name-word}`, `${name+word}` or `${name?word}`. `value` is `None` if the variable
-/// is not set.
+/// Returns the result of an expression with a modifier. `value` is `None` if the variable is not set.
+///
+/// | expression | set | not set |
+/// |---|---|---|
+/// | `${name-word}` | the value | `word` |
+/// | `${name+word}` | `word` | empty |
+/// | `${name?word}` | the value | error with `word` |
 fn apply_modifier(name: &str, value: Option<String>, modifier: char, word: String) -> Result<String> {
     match (modifier, value) {
         ('-' | '?', Some(value)) => Ok(value),

@@ -52,6 +52,7 @@ impl GitSource {
             submodules: true,
         };
         source.apply_query(query)?;
+        // Normalizes the directory, and removes its leading `/`: `a/../docs/` becomes `docs`.
         source.directory = resolve_path("/", &source.directory).split_off(1);
         if let Some(reference) = &source.reference
             && !is_valid_reference(reference)
@@ -75,6 +76,7 @@ impl GitSource {
             match (&*name, &*value) {
                 ("keep-git-dir", _) => self.keep_git_dir = flag.with_context(invalid)?,
                 ("submodules", _) => self.submodules = flag.with_context(invalid)?,
+                // All other parameters need a value.
                 (_, "") => bail!(invalid()),
                 ("ref", reference) => self.set_reference(reference)?,
                 ("branch", branch) => self.set_reference(&add_prefix("refs/heads/", branch))?,
@@ -92,6 +94,7 @@ impl GitSource {
         Ok(())
     }
 
+    /// Sets the reference. Fails if the address has already named a different one.
     fn set_reference(&mut self, reference: &str) -> Result<()> {
         match self.reference.replace(reference.to_owned()) {
             Some(other) if other != reference => {
@@ -132,7 +135,8 @@ impl GitSource {
         matches!(scheme.to_ascii_lowercase().as_str(), "http" | "https").then_some((scheme, host))
     }
 
-    /// Returns the address without user name and password.
+    /// Returns the address for messages and for `.git`. An HTTP address loses its user name and password.
+    /// Other addresses are returned unchanged.
     pub fn public_remote(&self) -> String {
         match (self.remote.split_once("://"), self.http_host()) {
             (Some((scheme, rest)), Some((_, host))) => {
@@ -162,7 +166,8 @@ fn is_valid_reference(text: &str) -> bool {
         && !text.contains(|c: char| c.is_control() || c.is_whitespace() || "~^:?*[\\".contains(c))
 }
 
-/// Returns whether a reference is a complete commit ID.
+/// Returns whether a reference is a complete commit ID: 40 (SHA-1) or 64 (SHA-256) hexadecimal digits in
+/// lower case.
 pub(crate) fn is_commit_id(reference: &str) -> bool {
     matches!(reference.len(), 40 | 64)
         && reference.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))

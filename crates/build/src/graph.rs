@@ -116,7 +116,9 @@ pub struct BuildGraph {
     pub notes: Vec<String>,
     /// Numbers of the stages by name. If several stages have the same name, the last one counts.
     stages_by_name: BTreeMap<String, usize>,
-    /// Names of all stages, including stages that are not in the graph yet; `None` for an unnamed stage.
+    /// Names of all stages in the Dockerfile, `None` for an unnamed one. Unlike `stages_by_name`, it is
+    /// already complete while the stages are being resolved, so that a reference to a later stage can be
+    /// recognized.
     stage_names: Vec<Option<String>>,
 }
 
@@ -151,6 +153,7 @@ impl BuildGraph {
                 ));
             }
         }
+        // A parsed Dockerfile has at least one stage.
         graph.target = match &options.target {
             None => graph.stages.len() - 1,
             Some(wanted) => graph.find_stage(wanted, graph.stages.len()).ok_or_else(|| {
@@ -179,6 +182,8 @@ impl BuildGraph {
         stages.join(", ")
     }
 
+    /// Resolves the base, the platform and the dependencies of stage `index`. All earlier stages are already
+    /// in the graph.
     fn resolve_stage(
         &self,
         index: usize,
@@ -186,49 +191,18 @@ impl BuildGraph {
         options: &GraphOptions,
     ) -> DockerfileResult<GraphStage> {
         let from = &stage.from;
-        let fail = |message: String| DockerfileError::new(from.line, message);
-        let scope = Scope { escape: self.escape, variables: &self.globals };
-        let image = scope.expand_word(&from.image, from.line)?;
-        if image.trim().is_empty() {
-            let message = format!(
-                "the base image {} is empty after replacing variables: set a default for its argument",
-                from.image
-            );
-            return Err(fail(message));
-        }
-        let base = match (self.find_context(&image), self.find_base(&image, index)) {
-            (Some((_, NamedContext::Image(image))), _) => Base::Image(image.clone()),
-            (Some((_, NamedContext::Directory)), _) => {
-                let message =
-                    format!("{image} is a directory context: use FROM scratch and COPY --from={image}");
-                return Err(fail(message));
-            }
-            (None, Some(stage)) => Base::Stage(stage),
-            (None, None) if image == "scratch" => Base::Scratch,
-            (None, None) => Base::Image(image),
-        };
-        let platform = match &from.platform {
-            Some(text) => {
-                let text = scope.expand_word(text, from.line)?;
-                if text.is_empty() {
-                    options.platform.clone()
-                } else {
-                    text.parse().map_err(|e| fail(format!("{e}")))?
-                }
-            }
-            None => match base {
-                Base::Stage(stage) => self.stages[stage].platform.clone(),
-                _ => options.platform.clone(),
-            },
-        };
+        let base = self.resolve_base(from, index)?;
+        let platform = self.resolve_platform(from, &base, &options.platform)?;
         let mut needs = BTreeSet::new();
-        if let Base::Stage(stage) = base {
-            needs.insert(stage);
+        if let Base::Stage(base_index) = base {
+            needs.insert(base_index);
         }
         for located in &stage.instructions {
-            for from in find_copied_sources(&located.instruction) {
-                if let Origin::Stage(stage) = self.resolve_origin(Some(&from), index, located.line)? {
-                    needs.insert(stage);
+            for source in find_copied_sources(&located.instruction) {
+                if let Origin::Stage(source_index) =
+                    self.resolve_origin(Some(&source), index, located.line)?
+                {
+                    needs.insert(source_index);
                 }
             }
         }
@@ -242,19 +216,69 @@ impl BuildGraph {
         })
     }
 
+    /// Resolves the name in the `FROM` of stage `index`: to a named context, else to an earlier stage, else
+    /// to `scratch` or an image.
+    fn resolve_base(&self, from: &crate::dockerfile::From, index: usize) -> DockerfileResult<Base> {
+        let scope = Scope { escape: self.escape, variables: &self.globals };
+        let image = scope.expand_word(&from.image, from.line)?;
+        if image.trim().is_empty() {
+            let message = format!(
+                "the base image {} is empty after replacing variables: set a default for its argument",
+                from.image
+            );
+            return Err(DockerfileError::new(from.line, message));
+        }
+        match (self.find_context(&image), self.find_base(&image, index)) {
+            (Some((_, NamedContext::Image(replacement))), _) => Ok(Base::Image(replacement.clone())),
+            (Some((_, NamedContext::Directory)), _) => {
+                let message =
+                    format!("{image} is a directory context: use FROM scratch and COPY --from={image}");
+                Err(DockerfileError::new(from.line, message))
+            }
+            (None, Some(stage)) => Ok(Base::Stage(stage)),
+            (None, None) if image == "scratch" => Ok(Base::Scratch),
+            (None, None) => Ok(Base::Image(image)),
+        }
+    }
+
+    /// Returns the platform of a stage, which `--platform` names. Without that flag, a stage that is based on
+    /// another stage inherits its platform. Otherwise, and if the flag's value is empty, it is
+    /// `image_platform`, the platform of the final image.
+    fn resolve_platform(
+        &self,
+        from: &crate::dockerfile::From,
+        base: &Base,
+        image_platform: &Platform,
+    ) -> DockerfileResult<Platform> {
+        let Some(text) = &from.platform else {
+            return Ok(match base {
+                Base::Stage(stage) => self.stages[*stage].platform.clone(),
+                Base::Scratch | Base::Image(_) => image_platform.clone(),
+            });
+        };
+        let scope = Scope { escape: self.escape, variables: &self.globals };
+        let text = scope.expand_word(text, from.line)?;
+        if text.is_empty() {
+            return Ok(image_platform.clone());
+        }
+        text.parse::<Platform>().map_err(|e| DockerfileError::new(from.line, format!("{e}")))
+    }
+
     /// Returns the stage that a base refers to, if it is before stage `end`. Stage numbers are not accepted,
     /// because they can be image names.
     fn find_base(&self, name: &str, end: usize) -> Option<usize> {
         self.stages_by_name.get(&name.to_ascii_lowercase()).copied().filter(|index| *index < end)
     }
 
-    /// Returns the named context for a stage or image name. `:latest` is ignored.
+    /// Returns the named context that replaces a stage or image, with the context's own name. Case and
+    /// `:latest` are ignored.
     fn find_context(&self, name: &str) -> Option<(&String, &NamedContext)> {
         let normalise_name = |name: &str| name.strip_suffix(":latest").unwrap_or(name).to_ascii_lowercase();
         self.contexts.iter().find(|(context_name, _)| normalise_name(context_name) == normalise_name(name))
     }
 
-    /// Resolves the value of `--from` in stage `index`.
+    /// Resolves the value of `--from` in stage `index`: to a named context, else to an earlier stage, else to
+    /// an image. Without a value, the files come from the main context. `line` is for errors.
     pub(crate) fn resolve_origin(
         &self,
         from: Option<&str>,
@@ -323,7 +347,8 @@ impl BuildGraph {
             .flatten()
             .map(|(name, _)| name.as_str())
             .collect();
-        // Proxies and `SOURCE_DATE_EPOCH` have an effect without `ARG`.
+        // Proxy variables such as `HTTP_PROXY` and `SOURCE_DATE_EPOCH` have an effect without `ARG`, and the
+        // platform arguments in `globals` are predefined. So they get no note.
         let unused = self.args.keys().filter(|name| {
             let name = name.as_str();
             !declared.contains(name)
@@ -376,6 +401,7 @@ fn evaluate_global_args(
     Ok(globals)
 }
 
+/// Returns the predefined arguments `TARGETPLATFORM`, `TARGETOS`, `BUILDARCH` and so on.
 fn new_platform_args(options: &GraphOptions) -> BTreeMap<String, String> {
     let mut args = BTreeMap::new();
     for (prefix, platform) in [("TARGET", &options.platform), ("BUILD", &options.build_platform)] {

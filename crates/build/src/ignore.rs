@@ -30,11 +30,12 @@ struct Rule {
 /// Part of an ignore pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token {
-    /// Part of a name, or `/`.
+    /// A literal character (which may be `/`), `?`, `*` or a class such as `[a-z]`.
     Piece(Piece),
     /// `**` before other characters: any number of directories.
     Directories,
-    /// `**` at the end: any characters.
+    /// `**` at the end of a pattern, or at its start before a literal suffix such as `.env`: any characters,
+    /// including `/`.
     Anything,
 }
 
@@ -81,10 +82,11 @@ impl IgnorePatterns {
     pub fn excludes(&self, path: &str) -> bool {
         let mut excluded = false;
         for rule in &self.rules {
-            // Only an exception can change an excluded path, and only a normal rule can change an included
-            // path.
-            if excluded == rule.is_exception && matches_path_or_parent(&rule.pattern, path) {
-                excluded = !rule.is_exception;
+            // Matching is skipped for a rule that cannot change the result: only an exception can include an
+            // excluded path, and only a normal rule can exclude an included one.
+            let rule_excludes = !rule.is_exception;
+            if rule_excludes != excluded && matches_path_or_parent(&rule.pattern, path) {
+                excluded = rule_excludes;
             }
         }
         excluded
@@ -105,7 +107,10 @@ fn normalise_pattern(pattern: &str) -> String {
     for part in pattern.split('/') {
         match part {
             "" | "." => {}
-            ".." => drop(parts.pop()),
+            ".." => {
+                parts.pop();
+            }
+            // `**/**` means the same as `**`.
             "**" if parts.last() == Some(&"**") => {}
             part => parts.push(part),
         }
@@ -118,18 +123,27 @@ fn compile(pattern: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut rest = pattern;
     while !rest.is_empty() {
-        let Some(after) = rest.strip_prefix("**") else {
+        if let Some(after_stars) = rest.strip_prefix("**") {
+            // A `/` after `**` belongs to the same token.
+            let has_slash = after_stars.starts_with('/');
+            rest = after_stars.strip_prefix('/').unwrap_or(after_stars);
+            // Docker has a special case for a leading `**` before plain text: `**.env` matches all paths that
+            // end in `.env`. With another wildcard, as in `**.env*`, `**` means directories again, so the
+            // last name must start with `.env`.
+            let is_suffix_pattern =
+                tokens.is_empty() && !has_slash && !rest.contains(['*', '?', '[', ']', '\\']);
+            tokens.push(if rest.is_empty() || is_suffix_pattern {
+                Token::Anything
+            } else {
+                Token::Directories
+            });
+        } else {
             let mut chars = rest.chars();
-            tokens.extend(pattern::next_piece(&mut chars).map(Token::Piece));
+            if let Some(piece) = pattern::next_piece(&mut chars) {
+                tokens.push(Token::Piece(piece));
+            }
             rest = chars.as_str();
-            continue;
-        };
-        rest = after.strip_prefix('/').unwrap_or(after);
-        // `**.env` matches all paths that end in `.env`. With another wildcard, as in `**.env*`, the last
-        // part must start with `.env`.
-        let is_suffix =
-            tokens.is_empty() && !after.starts_with('/') && !rest.contains(['*', '?', '[', ']', '\\']);
-        tokens.push(if rest.is_empty() || is_suffix { Token::Anything } else { Token::Directories });
+        }
     }
     tokens
 }
@@ -185,10 +199,18 @@ impl<'a> Matcher<'a> {
         self.matched[self.pattern.len()]
     }
 
-    /// Adds a character. Returns whether the pattern can still match.
+    /// Consumes the next character of the path. Returns whether the pattern can still match.
+    ///
+    /// `matched` is updated in place from left to right, so the old values around token `i` are kept in two
+    /// variables:
+    ///
+    /// * `was_before_token`: without `c`, the path matched the tokens before `i`. Token `i` can now consume
+    ///   `c` as its first character.
+    /// * `was_after_token`: without `c`, the path matched the tokens up to and including `i`. A wildcard can
+    ///   extend its match by `c`.
     fn advance(&mut self, c: char) -> bool {
         let mut can_match = false;
-        // Whether the path, without `c`, ended just before token `i`.
+        // Zero tokens match only the empty path, so `matched[0]` becomes false.
         let mut was_before_token = std::mem::take(&mut self.matched[0]);
         for (i, token) in self.pattern.iter().enumerate() {
             let was_after_token = self.matched[i + 1];

@@ -33,9 +33,9 @@ impl CacheKey {
     /// Adds a list of strings.
     pub fn add_texts<S: AsRef<str>>(&mut self, texts: &[S]) -> &mut Self {
         self.add_number(texts.len() as u64);
-        texts.iter().for_each(|text| {
+        for text in texts {
             self.add_text(text.as_ref());
-        });
+        }
         self
     }
 
@@ -47,9 +47,9 @@ impl CacheKey {
     /// Adds a list of digests.
     pub fn add_digests(&mut self, digests: &[Digest]) -> &mut Self {
         self.add_number(digests.len() as u64);
-        digests.iter().for_each(|digest| {
+        for digest in digests {
             self.add_digest(digest);
-        });
+        }
         self
     }
 

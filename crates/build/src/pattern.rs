@@ -20,7 +20,10 @@ pub fn has_unescaped_wildcards(text: &str) -> bool {
     while let Some(c) = chars.next() {
         match c {
             '*' | '?' | '[' => return true,
-            '\\' => drop(chars.next()),
+            '\\' => {
+                // Skip the escaped character.
+                chars.next();
+            }
             _ => {}
         }
     }
@@ -35,6 +38,7 @@ pub(crate) enum Piece {
     /// `?`, which matches one character.
     AnyCharacter,
     Char(char),
+    /// `[a-cx]` has the ranges `('a', 'c')` and `('x', 'x')`. `[^a-cx]` is negated.
     Class {
         negated: bool,
         ranges: Vec<(char, char)>,
@@ -67,19 +71,20 @@ pub(crate) fn next_piece(chars: &mut Chars<'_>) -> Option<Piece> {
 /// closed.
 fn parse_class(text: &str) -> Option<(Piece, &str)> {
     // As in Go, only `^` negates a class, and `!` is a normal character.
-    let body = text.strip_prefix('^');
-    let mut chars = body.unwrap_or(text).chars();
+    let negated = text.starts_with('^');
+    let mut chars = text.strip_prefix('^').unwrap_or(text).chars();
     let mut ranges = Vec::new();
     loop {
         let mut low = chars.next()?;
         // Directly after `[` or `[^`, a `]` is a normal character.
         if low == ']' && !ranges.is_empty() {
-            return Some((Piece::Class { negated: body.is_some(), ranges }, chars.as_str()));
+            return Some((Piece::Class { negated, ranges }, chars.as_str()));
         }
         if low == '\\' {
             low = chars.next()?;
         }
         let mut high = low;
+        // A `-` makes a range, except directly before the closing `]`.
         if let Some(rest) = chars.as_str().strip_prefix('-')
             && !rest.starts_with(']')
         {
@@ -101,14 +106,17 @@ impl Piece {
             Piece::AnyText | Piece::AnyCharacter => is_wildcard_match(c),
             Piece::Char(wanted) => *wanted == c,
             Piece::Class { negated, ranges } => {
-                is_wildcard_match(c) && ranges.iter().any(|(low, high)| *low <= c && c <= *high) != *negated
+                let is_listed = ranges.iter().any(|(low, high)| *low <= c && c <= *high);
+                is_wildcard_match(c) && is_listed != *negated
             }
         }
     }
 }
 
-/// Returns whether the whole text matches. Only the last `*` is retried, so the time is at most the product
-/// of both lengths.
+/// Returns whether the whole text matches.
+///
+/// A `*` first matches nothing. After each mismatch, the last `*` takes one more character, and matching
+/// continues behind it. Earlier `*` are never retried, so the time is at most the product of both lengths.
 fn matches(pattern: &[Piece], text: &[char]) -> bool {
     let is_wildcard_match = |c| c != '/';
     let mut pattern_index = 0;
@@ -131,10 +139,10 @@ fn matches(pattern: &[Piece], text: &[char]) -> bool {
             continue;
         }
         match retry {
-            Some((star, from)) if from < text.len() && is_wildcard_match(text[from]) => {
-                retry = Some((star, from + 1));
-                pattern_index = star + 1;
-                text_index = from + 1;
+            Some((star_index, uncovered)) if uncovered < text.len() && is_wildcard_match(text[uncovered]) => {
+                retry = Some((star_index, uncovered + 1));
+                pattern_index = star_index + 1;
+                text_index = uncovered + 1;
             }
             _ => return false,
         }

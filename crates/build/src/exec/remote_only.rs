@@ -1,5 +1,6 @@
 //! Prevents `ADD URL` from reaching the node's local services (SSRF). The node downloads in its own network
-//! namespace, so users would otherwise get the access for which `RUN --network=host` needs a permit.
+//! namespace. Without this check, a download would give users the same access as `RUN --network=host`, for
+//! which they need an admin's permit.
 //!
 //! A download can reach a local address in three ways: through its first URL ([`check_url`]), through a
 //! redirect, or through a host name that resolves to a local address (both [`restrict`]).
@@ -28,12 +29,13 @@ pub(super) fn restrict(builder: ClientBuilder) -> ClientBuilder {
 /// Checks that a URL does not contain a local address.
 pub(super) fn check_url(url: &Url) -> Result<(), &'static str> {
     let host = url.host_str().unwrap_or_default();
-    let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_local);
-    if is_local { Err(REFUSAL) } else { Ok(()) }
+    // An IPv6 address is in brackets.
+    let is_local_address = host.trim_matches(['[', ']']).parse().is_ok_and(is_local);
+    if host == "localhost" || is_local_address { Err(REFUSAL) } else { Ok(()) }
 }
 
-/// Returns whether an address belongs to the node's loopback interface, or link-local like the metadata
-/// services of cloud providers.
+/// Returns whether an address is a loopback address, the unspecified address (which also leads to this
+/// machine), or link-local like the metadata services of cloud providers.
 fn is_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => address.is_loopback() || address.is_link_local() || address.is_unspecified(),

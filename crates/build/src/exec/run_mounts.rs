@@ -56,27 +56,20 @@ pub(super) async fn add_to_key(stage: &StageBuild, mounts: &Mounts, key: &mut Ca
                     }
                     // The files are in a build context.
                     None => {
-                        let state = stage.state.clone();
-                        let origin = origin.clone();
-                        let source = source.clone();
-                        let files_key = run_blocking(move || {
-                            let tree = state.context_files(&origin);
-                            let mut files_key = CacheKey::new("bind");
-                            // The owners are included (`true`), because the command sees them.
-                            select_files(&tree, &source)?.add_to_key(&mut files_key, true, None)?;
-                            Ok(files_key.finish())
-                        });
-                        key.add_digest(&files_key.await?);
+                        let files_key = hash_context_files(stage, origin, source).await?;
+                        key.add_digest(&files_key);
                     }
                 }
             }
-            // The content of a cache may affect the duration of a command, but not its result.
+            // The content of a cache is left out, because it should affect only the duration of a command,
+            // not its result.
             MountKind::Cache { id, .. } => {
                 key.add_text("cache").add_text(id.as_deref().unwrap_or_default());
             }
             MountKind::Tmpfs { .. } => {
                 key.add_text("tmpfs");
             }
+            // The value of a secret is left out, so changing it does not run the command again.
             MountKind::Secret { id, env, .. } => {
                 key.add_text("secret").add_text(id).add_text(env.as_deref().unwrap_or_default());
             }
@@ -88,6 +81,22 @@ pub(super) async fn add_to_key(stage: &StageBuild, mounts: &Mounts, key: &mut Ca
     Ok(())
 }
 
+/// Returns a digest of the files at `source` in the build context `origin`.
+async fn hash_context_files(stage: &StageBuild, origin: &Origin, source: &str) -> Result<Digest> {
+    let state = stage.state.clone();
+    let origin = origin.clone();
+    let source = source.to_owned();
+    run_blocking(move || {
+        let tree = state.context_files(&origin);
+        let mut files_key = CacheKey::new("bind");
+        // The owners are included (`true`), because the command sees them.
+        select_files(&tree, &source)?.add_to_key(&mut files_key, true, None)?;
+        Ok(files_key.finish())
+    })
+    .await
+}
+
+/// Lists the file at `source`, or the directory with its content, in the way that `COPY` does.
 fn select_files(tree: &FileTree<'_>, source: &str) -> Result<TargetFiles> {
     let mut target_files = TargetFiles::default();
     let exclude = IgnorePatterns::default();
@@ -99,8 +108,11 @@ fn select_files(tree: &FileTree<'_>, source: &str) -> Result<TargetFiles> {
         unpack_archives: false,
     };
     add_source(&selection, source, &mut target_files)?;
-    // Unlike with `COPY`, the directory itself is part of the result, so it keeps its attributes.
-    target_files.files.iter_mut().for_each(|file| file.is_source_root = false);
+    // `COPY` ignores the owner and permissions of the source directory itself, which it marks with
+    // `is_source_root`. A mount shows that directory too, so the mark is cleared.
+    for file in &mut target_files.files {
+        file.is_source_root = false;
+    }
     ensure!(!target_files.files.is_empty(), "{source} does not exist");
     Ok(target_files)
 }
@@ -157,15 +169,17 @@ impl PreparedMounts {
         Ok(prepared)
     }
 
-    /// Returns a path on this node with the content of `source`. Changes to this content are discarded after
-    /// the build.
+    /// Returns a path on this node with the content of `source`, for a bind mount. Changes to this content
+    /// are discarded after the command.
     async fn prepare_files(&mut self, stage: &StageBuild, origin: &Origin, source: &str) -> Result<PathBuf> {
         if let Some(source_layers) = stage.find_source_layers(origin).await? {
             let source_rootfs = self.mount_layers(stage, source_layers).await?;
             let source = source.to_owned();
             return run_blocking(move || resolve_in_rootfs(&source_rootfs, &source)).await;
         }
-        // The files can be large, so they are stored on disk instead of in memory.
+        // The files are in a build context, and have to be copied. They can be large, so the copy goes into
+        // the directory of the cache mounts, which is on disk, and not into the scratch directory, which is
+        // in memory.
         let directory = TempDirectory::new_in(&stage.state.inner.cache_mounts)?;
         let path = directory.path().to_owned();
         self.directories.push(directory);
@@ -177,9 +191,10 @@ impl PreparedMounts {
             let target_files = select_files(&tree, &source)?;
             let is_file =
                 matches!(target_files.files.as_slice(), [one] if one.node.kind != NodeKind::Directory);
-            let destination = if is_file { "/file" } else { "/folder" };
-            write_files(&path, &target_files, destination)?;
-            Ok(path.join(&destination[1..]))
+            // The copy gets a fixed name in the temporary directory, which `write_files` treats as the root.
+            let name = if is_file { "file" } else { "folder" };
+            write_files(&path, &target_files, &format!("/{name}"))?;
+            Ok(path.join(name))
         })
         .await
     }
@@ -200,36 +215,55 @@ impl PreparedMounts {
         origin: &Origin,
         target: &str,
     ) -> Result<PathBuf> {
-        let MountKind::Cache { id, sharing, from, source, uid, gid, mode, .. } = &mount.kind else {
+        let MountKind::Cache { id, sharing, .. } = &mount.kind else {
             bail!("this mount is not a cache");
         };
         let inner = &stage.state.inner;
-        let id = Digest::of(id.as_deref().unwrap_or(target).as_bytes());
-        let name = stage.state.spec.apply_cache_scope(&id).hex();
-        let name = self.lock_cache(stage, name, *sharing).await?;
-        self.leases.push(inner.cache_mount_leases.acquire(&name));
-        let path = inner.cache_mounts.join(&name);
-        if path.exists() {
-            return Ok(path);
+        // The directory is named after the cache's ID, or else its target. The scope separates users who do
+        // not trust each other.
+        let id_digest = Digest::of(id.as_deref().unwrap_or(target).as_bytes());
+        let scoped_name = stage.state.spec.apply_cache_scope(&id_digest).hex();
+        let directory_name = self.lock_cache(stage, scoped_name, *sharing).await?;
+        self.leases.push(inner.cache_mount_leases.acquire(&directory_name));
+        let path = inner.cache_mounts.join(&directory_name);
+        if !path.exists() {
+            self.create_cache(stage, mount, origin, &path).await?;
         }
-        // The cache does not exist yet. It is filled under a temporary name and then renamed, so that other
-        // builds never use an incomplete directory.
-        let new_cache = TempDirectory::new_in(&inner.cache_mounts)?;
+        Ok(path)
+    }
+
+    /// Creates the directory of a new cache at `path`. With the option `from`, it starts with a copy of the
+    /// files at `source` in `origin`. It is filled under a temporary name and then renamed, so that other
+    /// builds never use an incomplete directory.
+    async fn create_cache(
+        &mut self,
+        stage: &StageBuild,
+        mount: &Mount,
+        origin: &Origin,
+        path: &Path,
+    ) -> Result<()> {
+        let MountKind::Cache { from, source, uid, gid, mode, .. } = &mount.kind else {
+            bail!("this mount is not a cache");
+        };
+        let new_cache = TempDirectory::new_in(&stage.state.inner.cache_mounts)?;
+        // Initial content from a stage or image has to be mounted. A build context has no layers, and needs
+        // no mount.
         let source_rootfs = match (from, stage.find_source_layers(origin).await?) {
             (Some(_), Some(source_layers)) => Some(self.mount_layers(stage, source_layers).await?),
             _ => None,
         };
         let has_initial_content = from.is_some();
         let source = source.clone().unwrap_or_else(|| "/".into());
-        // As in BuildKit, a cache with initial content keeps the owner and permissions of its source
-        // directory. `uid`, `gid` and `mode` override them only if the source is `/`.
-        let is_root = resolve_path("/", &source) == "/";
+        // An empty cache gets `uid`, `gid` and `mode`, or their defaults. As in BuildKit, a cache with
+        // initial content keeps the owner and permissions of its source directory instead, unless one of
+        // these options is given and the source is `/`.
+        let is_whole_origin = resolve_path("/", &source) == "/";
         let has_options = uid.is_some() || gid.is_some() || mode.is_some();
-        let keeps_attributes = has_initial_content && !(is_root && has_options);
+        let sets_attributes = !has_initial_content || (is_whole_origin && has_options);
         let uid = uid.unwrap_or(0);
         let gid = gid.unwrap_or(0);
         let mode = mode.unwrap_or(0o755);
-        let cache_path = path.clone();
+        let cache_path = path.to_owned();
         let state = stage.state.clone();
         let origin = origin.clone();
         run_blocking(move || {
@@ -241,7 +275,7 @@ impl PreparedMounts {
                 write_files(new_cache.path(), &select_files(&tree, &source)?, "/")?;
             }
             let create = || {
-                if !keeps_attributes {
+                if sets_attributes {
                     chown(new_cache.path(), Some(uid), Some(gid))?;
                     fs::set_permissions(new_cache.path(), fs::Permissions::from_mode(mode))?;
                 }
@@ -253,8 +287,7 @@ impl PreparedMounts {
                 renamed => renamed.context("cannot create the cache directory"),
             }
         })
-        .await?;
-        Ok(path)
+        .await
     }
 
     /// Locks a cache as its `sharing` option requires, and returns the name of the directory to mount. A
@@ -280,6 +313,8 @@ impl PreparedMounts {
         }
     }
 
+    /// Passes a secret to the command: as an environment variable with `env`, and as a file unless it has
+    /// `env` but no target. A missing secret is skipped unless it is required.
     fn prepare_secret(&mut self, stage: &StageBuild, mount: &Mount) -> Result<()> {
         let MountKind::Secret { id, required, env, uid, gid, mode } = &mount.kind else {
             bail!("this mount is not a secret");
@@ -306,7 +341,7 @@ impl PreparedMounts {
         write_secret(&path, value, (*uid, *gid), *mode)
             .with_context(|| format!("cannot prepare the secret {id}"))?;
         self.directories.push(directory);
-        // The id may contain `..`.
+        // The ID may contain `..`, so `resolve_path` normalizes the default target.
         let target =
             mount.target.clone().unwrap_or_else(|| resolve_path("/", &format!("{SECRETS_DIRECTORY}/{id}")));
         self.mounts.push(ContainerMount { source: MountSource::Path(path), target, read_only: true });

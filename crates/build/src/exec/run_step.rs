@@ -36,9 +36,11 @@ pub(super) async fn execute_run(
     // cached.
     stage.state.spec.check_network(network)?;
     stage.state.spec.check_ulimits()?;
+    // The additional entries of `/etc/hosts`, as one list of names and addresses.
     let hosts = stage.state.spec.command_settings.hosts.iter();
     let hosts: Vec<&String> = hosts.flat_map(|(name, address)| [name, address]).collect();
-    // `step.proxies` is not part of the key, so a step stays cached when only the proxies change.
+    // `step.proxies`, the variables such as `HTTP_PROXY`, is not part of the key, so a step stays cached when
+    // only the proxies change.
     key.add_texts(&step.env)
         .add_text(&step.user)
         .add_text(&step.cwd)
@@ -77,7 +79,8 @@ async fn run_container(
     let mut mounts = prepared.mounts.clone();
     let mut args = step.args.clone();
     if let Some(script) = &step.script {
-        // The script is stored next to the root file system, because programs can be executed there.
+        // The instruction is a heredoc that runs as a script. Its file is stored next to the root file
+        // system, because that place allows programs to be executed, and is mounted into the container.
         let path = rootfs.parent().unwrap_or(rootfs).join("script");
         let file = path.clone();
         let text = script.clone();
@@ -86,27 +89,10 @@ async fn run_container(
         let source = MountSource::Path(path);
         mounts.push(ContainerMount { source, target: SCRIPT_PATH.to_owned(), read_only: true });
     }
-    let targets: Vec<(String, TargetKind)> = mounts
-        .iter()
-        .map(|mount| {
-            let kind = match &mount.source {
-                // The socket of an SSH agent is mounted on a file, too.
-                MountSource::Path(path) if !path.is_dir() => TargetKind::File,
-                _ => TargetKind::Directory,
-            };
-            (mount.target.clone(), kind)
-        })
-        .collect();
+    let targets = list_mount_targets(&mounts);
     let root = rootfs.to_owned();
     let mount_points = run_blocking(move || Ok(MountPoints::create(&root, &targets)?)).await?;
-    let mut env = step.env.clone();
-    env.extend(step.proxies.iter().cloned());
-    env.extend(prepared.env.iter().cloned());
-    if let Some(socket) = &prepared.agent
-        && !env.iter().any(|entry| entry.starts_with("SSH_AUTH_SOCK="))
-    {
-        env.push(format!("SSH_AUTH_SOCK={socket}"));
-    }
+    let env = list_environment(step, &prepared);
     let container = Container {
         id: format!("{NAME_PREFIX}{:016x}", fastrand::u64(..)),
         rootfs: rootfs.to_owned(),
@@ -129,6 +115,33 @@ async fn run_container(
         0 => Ok(()),
         code => Err(CommandFailed(code).into()),
     }
+}
+
+/// Returns the mount point of each mount, and whether it has to be a file or a directory.
+fn list_mount_targets(mounts: &[ContainerMount]) -> Vec<(String, TargetKind)> {
+    let targets = mounts.iter().map(|mount| {
+        let kind = match &mount.source {
+            // The socket of an SSH agent is mounted on a file, too.
+            MountSource::Path(path) if !path.is_dir() => TargetKind::File,
+            _ => TargetKind::Directory,
+        };
+        (mount.target.clone(), kind)
+    });
+    targets.collect()
+}
+
+/// Returns the environment of a command: the variables of the step, the proxy variables, the secrets, and the
+/// socket of the first SSH agent unless `SSH_AUTH_SOCK` is already set.
+fn list_environment(step: &RunStep, prepared: &PreparedMounts) -> Vec<String> {
+    let mut env = step.env.clone();
+    env.extend(step.proxies.iter().cloned());
+    env.extend(prepared.env.iter().cloned());
+    if let Some(socket) = &prepared.agent
+        && !env.iter().any(|entry| entry.starts_with("SSH_AUTH_SOCK="))
+    {
+        env.push(format!("SSH_AUTH_SOCK={socket}"));
+    }
+    env
 }
 
 fn write_script(path: &Path, text: &str) -> std::io::Result<()> {

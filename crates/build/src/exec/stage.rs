@@ -61,7 +61,8 @@ pub(super) struct StepResult {
     created: String,
 }
 
-/// Returns the error of the instruction in a line.
+/// Converts the error of the instruction in `line`. Keeps the exit code of a failed command, and marks the
+/// error as transient if a registry was unreachable.
 fn describe_failure(line: usize, error: &anyhow::Error) -> DockerfileError {
     let exit_code = error.downcast_ref::<run_step::CommandFailed>().map(|failed| failed.0);
     let registry_error = match error.downcast_ref::<PullError>() {
@@ -89,6 +90,8 @@ pub(super) async fn build_stage(
             .await
             .map_err(|error| describe_failure(resolved.line, &error))?,
     };
+    // The evaluation replaces variables in each instruction, tracks the image's config, and says what the
+    // instruction does.
     let mut evaluation =
         Evaluation::new(graph, index, stage_result.config.clone()).with_args(stage_result.args.clone());
     let mut stage = StageBuild {
@@ -103,6 +106,7 @@ pub(super) async fn build_stage(
     instructions.extend(resolved.instructions.iter().cloned());
     for (position, located) in instructions.iter().enumerate() {
         let step = evaluation.apply(located)?;
+        // Instructions such as `ENV` only change the config, which `evaluation` has done already.
         if step == Step::Config {
             let empty_layer = true;
             stage.add_history(located, empty_layer);
@@ -131,18 +135,22 @@ pub(super) async fn build_stage(
 }
 
 impl StageBuild {
-    /// Adds the result of a step.
+    /// Reports the end of a step to the user. If it has succeeded, adds its layer and its history entry to
+    /// the stage.
     fn add_result(
         &mut self,
         located: &LocatedInstruction,
         running: &RunningStep,
         step_result: Result<StepResult>,
     ) -> Result<(), BuildError> {
-        let step_result = step_result.map_err(|error| {
-            let error = describe_failure(located.line, &error);
-            self.state.fail_step(running, &error.message);
-            error
-        })?;
+        let step_result = match step_result {
+            Ok(step_result) => step_result,
+            Err(error) => {
+                let failure = describe_failure(located.line, &error);
+                self.state.fail_step(running, &failure.message);
+                return Err(failure.into());
+            }
+        };
         self.state.finish_step(running, step_result.cached);
         let empty_layer = step_result.layer.is_none();
         if let Some(layer) = step_result.layer {
@@ -167,7 +175,8 @@ impl StageBuild {
     /// Creates a cache key for a kind of step. It includes the earlier layers if the step uses them.
     pub(super) fn new_key(&self, kind: &str, earlier_layers: EarlierLayers) -> CacheKey {
         let mut key = CacheKey::new(kind);
-        // The epoch limits the timestamps in the image. `u64::MAX` means that the build has none.
+        // The epoch (`SOURCE_DATE_EPOCH`) limits the timestamps in the layer, so it affects the result.
+        // `u64::MAX` stands for no epoch.
         key.add_number(self.state.spec.epoch.map_or(u64::MAX, |epoch| epoch as u64));
         key.add_digests(self.layers_below(earlier_layers));
         key
@@ -181,7 +190,8 @@ impl StageBuild {
         }
     }
 
-    /// Returns the chain IDs of the layers to copy from, or `None` for a context.
+    /// Returns the chain IDs of the layers to copy from, or `None` for a build context. Waits for an earlier
+    /// stage, or pulls an image on its first use.
     pub(super) async fn find_source_layers(&self, origin: &Origin) -> Result<Option<Vec<Digest>>> {
         match origin {
             Origin::Context(_) => Ok(None),
@@ -202,7 +212,8 @@ impl StageBuild {
         }
     }
 
-    /// Returns the cached result for a key, if it exists and its layer is available.
+    /// Returns the cached result for a key, if it exists and its layer is available. Looks in this node's
+    /// cache first, and then in the caches that were imported from registries.
     pub(super) async fn find_cached(&self, key: &Digest) -> Option<StepResult> {
         let inner = &self.state.inner;
         if self.state.spec.no_cache {
@@ -213,14 +224,16 @@ impl StageBuild {
             if let Some(step_result) = self.restore_record(key, &record, None).await {
                 return Some(step_result);
             }
+            // The record's layer is no longer available.
             inner.cache.remove(&stored_key);
         }
         let (record, name) = self.state.remote_records.get(key)?;
         self.restore_record(key, record, Some(name)).await
     }
 
-    /// Returns the result in a record, if its layer is available. `from` is the image in a registry that
-    /// contains the layer, if the record is from there.
+    /// Unpacks the layer of a record on top of the stage's layers, and returns the record's result. Returns
+    /// `None` if the layer is not available. For a record from a registry, `from` is the cache image from
+    /// which the layer is downloaded.
     async fn restore_record(
         &self,
         key: &Digest,
@@ -235,12 +248,13 @@ impl StageBuild {
             pins.add([layer.blob.digest]);
             let from = from.map(|name| (name, self.state.spec.credentials.get(name.registry())));
             let ensured = images.ensure_layer(layer, &self.stage_result.chain_ids, from, pins).await;
-            // The compressed layer is needed for pushing the image.
+            // The unpacked layer is not enough: the compressed blob must exist too, because it is needed to
+            // push the image.
             if ensured.is_err() || !images.content().contains(&layer.blob.digest) {
                 return None;
             }
         }
-        // The cache that this build exports contains cached results too.
+        // `records` is what `--cache-to` exports, and that has to include the steps that were cached.
         self.state.records.lock().insert(*key, record.clone());
         Some(StepResult { layer, cached: true, created: record.created.clone() })
     }
@@ -259,12 +273,13 @@ impl StageBuild {
     {
         let inner = &self.state.inner;
         let last = keys.last().context("the step has no cache key")?;
-        // The lock makes equal steps of parallel builds run only once. It uses the last key, which equal
-        // steps always share. Their other keys can differ, for example if equal files come from different
-        // layers.
+        // The lock makes equal steps of parallel builds run only once. It uses the last key, which callers
+        // compute from the step's actual input, so equal steps always share it. Their other keys can differ,
+        // for example if equal files come from different layers.
         let _lock = inner.step_locks.lock(self.state.spec.apply_cache_scope(last).to_string()).await;
         for key in keys {
             if let Some(step_result) = self.find_cached(key).await {
+                // From now on, the other keys find this result too.
                 self.store_record(keys, &step_result);
                 return Ok(step_result);
             }
@@ -274,7 +289,8 @@ impl StageBuild {
         execute(mounted.rootfs.clone()).await?;
         let epoch = self.state.spec.epoch;
         let pins = &self.state.pins;
-        // The snapshot becomes the unpacked layer, so it is not removed below.
+        // The temporary root file system becomes the unpacked form of the layer, so `keep` prevents its
+        // removal.
         let layer = inner.images.convert_to_layer(&mounted.key, epoch, pins).await?;
         mounted.keep();
         // The layer was created without the earlier layers. It is also unpacked on top of them, for the next
@@ -291,6 +307,7 @@ impl StageBuild {
         Ok(step_result)
     }
 
+    /// Stores a result under all keys, in this node's cache and in the records that `--cache-to` exports.
     fn store_record(&self, keys: &[Digest], step_result: &StepResult) {
         let record = Record::new(step_result.layer.as_ref(), &step_result.created);
         for key in keys {

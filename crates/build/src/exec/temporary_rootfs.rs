@@ -9,6 +9,7 @@ use super::NAME_PREFIX;
 /// Mounted root file system that is removed when this value is dropped.
 pub(super) struct TemporaryRootFs {
     images: Images,
+    /// Name of the *snapshot*, which is the image store's term for a writable file system on top of layers.
     pub key: SnapshotKey,
     pub rootfs: PathBuf,
     remove_on_drop: bool,
@@ -21,8 +22,8 @@ impl TemporaryRootFs {
         let key: SnapshotKey = format!("{NAME_PREFIX}{:016x}", fastrand::u64(..))
             .parse()
             .expect("letters, digits and a hyphen name a snapshot");
-        // The value exists before the snapshot, because the call can be dropped while the snapshot is
-        // created.
+        // The guard is created before the snapshot, so that it also removes the snapshot if this future is
+        // dropped during the `await` below.
         let mut mounted = TemporaryRootFs {
             images: images.clone(),
             key: key.clone(),
@@ -33,8 +34,8 @@ impl TemporaryRootFs {
         Ok(mounted)
     }
 
-    /// Keeps the root file system when this value is dropped, because it has become a layer or was already
-    /// removed.
+    /// Gives up this guard without removing the root file system, because that has become a layer or was
+    /// already removed.
     pub(super) fn keep(mut self) {
         self.remove_on_drop = false;
     }

@@ -68,9 +68,11 @@ impl ValuePattern {
                 part.reverse();
             }
         }
-        let end =
-            if matches_at(&self.parts[0], &text, 0) { self.find_end(&text, 0, preference) } else { None };
-        text.drain(..end.unwrap_or(0));
+        if matches_at(&self.parts[0], &text, 0)
+            && let Some(end) = self.find_end(&text, 0, preference)
+        {
+            text.drain(..end);
+        }
         if edge == Edge::End {
             text.reverse();
         }
@@ -113,7 +115,7 @@ impl ValuePattern {
         Ok(out)
     }
 
-    /// Splits a value into characters.
+    /// Splits a value into characters. Fails if matching it with this pattern could take too long.
     fn split_value(&self, value: &str) -> Result<Vec<char>> {
         if value.len().saturating_mul(self.length) > MAX_COMPARISONS {
             let value = value.len();

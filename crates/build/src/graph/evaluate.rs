@@ -61,10 +61,12 @@ impl<'a> Evaluation<'a> {
         &self.args
     }
 
-    /// Removes the triggers of the base image from the config, and returns them in order.
+    /// Removes the *triggers* from the config, and returns them in order. A trigger is an instruction that
+    /// the base image has stored with `ONBUILD`. It has no line in this Dockerfile, so it gets the line of
+    /// the stage's `FROM`.
     ///
     /// # Errors
-    /// If a trigger is not an instruction, or there are too many.
+    /// If a trigger is not a valid instruction or is itself an `ONBUILD`, or there are too many.
     pub fn take_triggers(&mut self) -> DockerfileResult<Vec<LocatedInstruction>> {
         let line = self.graph.stages[self.stage].line;
         let texts = std::mem::take(&mut self.config.on_build);
@@ -86,8 +88,9 @@ impl<'a> Evaluation<'a> {
         texts.iter().map(parse).collect()
     }
 
-    /// Returns the environment variables and build arguments. If a name is set twice, the later instruction
-    /// wins.
+    /// Returns the variables that instructions can use: the environment variables and the build arguments. Of
+    /// two with the same name, the one that was set later wins: a build argument overrides the environment
+    /// here, and `ENV` removes the argument.
     fn variables(&self) -> BTreeMap<String, String> {
         let env = self.config.env.iter().filter_map(|entry| entry.split_once('='));
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -109,7 +112,8 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Evaluates one instruction.
+    /// Evaluates one instruction. Changes of the config are made here. Work on files is only described in the
+    /// returned step.
     ///
     /// # Errors
     /// If the instruction is invalid after its variables are replaced.
@@ -124,6 +128,7 @@ impl<'a> Evaluation<'a> {
                     let name = expand(name)?;
                     let value = expand(value)?;
                     set_env(&mut self.config.env, &name, &value);
+                    // A build argument with this name would otherwise override the new value.
                     self.args.remove(&name);
                 }
             }
@@ -139,6 +144,7 @@ impl<'a> Evaluation<'a> {
             }
             Instruction::Entrypoint(command) => {
                 self.config.entrypoint = self.build_command_line(command);
+                // As in Docker, a new entrypoint resets a command that was inherited from the base image.
                 if !self.has_own_cmd {
                     self.config.cmd.clear();
                 }
@@ -146,10 +152,10 @@ impl<'a> Evaluation<'a> {
             Instruction::Shell(shell) => self.config.shell.clone_from(shell),
             Instruction::Healthcheck(health) => self.config.healthcheck = Some(convert_healthcheck(health)),
             Instruction::Expose(ports) => {
-                for port in ports {
-                    let ports =
-                        parse_ports(&expand(port)?).map_err(|e| DockerfileError::new(located.line, e))?;
-                    self.config.exposed_ports.extend(ports);
+                for text in ports {
+                    let parsed =
+                        parse_ports(&expand(text)?).map_err(|e| DockerfileError::new(located.line, e))?;
+                    self.config.exposed_ports.extend(parsed);
                 }
                 self.config.exposed_ports.sort();
                 self.config.exposed_ports.dedup();
@@ -196,6 +202,8 @@ impl<'a> Evaluation<'a> {
     /// else from an `ARG` before the first stage.
     fn declare_args(&mut self, declared: &[(String, Option<String>)], line: usize) -> DockerfileResult<()> {
         for (name, default) in declared {
+            // The variables are read again for each argument, because its default can use the arguments
+            // before it.
             let variables = self.variables();
             let scope = Scope { escape: self.graph.escape, variables: &variables };
             let value = match (self.graph.args.get(name), default) {
@@ -203,20 +211,28 @@ impl<'a> Evaluation<'a> {
                 (None, Some(default)) => Some(scope.expand_word(default, line)?),
                 (None, None) => self.graph.globals.get(name).cloned(),
             };
-            self.args.extend(value.map(|value| (name.clone(), value)));
+            if let Some(value) = value {
+                self.args.insert(name.clone(), value);
+            }
         }
         Ok(())
     }
 
-    /// Returns the environment of a command: the variables of the image, and the build arguments. The second
-    /// list contains the proxy variables, which do not affect the cache key.
-    fn build_command_env(&self) -> (Vec<String>, Vec<String>) {
+    /// Returns the environment of a command: the variables of the image, and the build arguments.
+    fn build_command_env(&self) -> Vec<String> {
         let mut env = self.config.env.clone();
-        self.args.iter().for_each(|(name, value)| set_env(&mut env, name, value));
+        for (name, value) in &self.args {
+            set_env(&mut env, name, value);
+        }
+        env
+    }
+
+    /// Returns the proxy variables, such as `HTTP_PROXY=…`, that `--build-arg` sets without an `ARG` or `ENV`
+    /// of that name. A command gets them too, but they do not affect its cache key.
+    fn build_proxy_env(&self) -> Vec<String> {
         let variables = self.variables();
-        let proxies = PROXIES.iter().filter(|name| !variables.contains_key(**name));
-        let proxies = proxies.filter_map(|name| Some(format!("{name}={}", self.graph.args.get(*name)?)));
-        (env, proxies.collect())
+        let undeclared = PROXIES.iter().filter(|name| !variables.contains_key(**name));
+        undeclared.filter_map(|name| Some(format!("{name}={}", self.graph.args.get(*name)?))).collect()
     }
 }
 
@@ -240,6 +256,7 @@ fn convert_healthcheck(health: &HealthcheckInstruction) -> Healthcheck {
     }
 }
 
+/// Sets a variable in a list of `NAME=value` entries. An existing entry keeps its position.
 fn set_env(env: &mut Vec<String>, name: &str, value: &str) {
     let entry = format!("{name}={value}");
     match env.iter_mut().find(|e| e.split_once('=').is_some_and(|(n, _)| n == name)) {

@@ -7,7 +7,7 @@ use wharf_units::explicit_registry;
 use super::super::{Origin, Scope, find_copied_sources};
 use super::{Evaluation, resolve_path};
 use crate::dockerfile::{
-    Command, CopyInstruction, CopyInstructionSource, DockerfileError, DockerfileResult, Instruction,
+    Command, CopyInstruction, CopyInstructionSource, DockerfileError, DockerfileResult, Heredoc, Instruction,
     LocatedInstruction, Mount, MountKind, RunInstruction, RunNetwork, is_only_heredoc,
 };
 use crate::git::GitSource;
@@ -114,6 +114,7 @@ impl Evaluation<'_> {
         let mut args = Vec::new();
         let mut script = None;
         match (&run.command, run.heredocs.as_slice()) {
+            // `RUN <<EOF`: the heredoc is the command. With `#!`, it is a script for that interpreter.
             (Command::Shell(text), [doc]) if is_only_heredoc(text, self.graph.escape) => {
                 if doc.content.starts_with("#!") {
                     script = Some(doc.content.clone());
@@ -121,7 +122,8 @@ impl Evaluation<'_> {
                     args = self.build_command_line(&Command::Shell(doc.content.clone()));
                 }
             }
-            // The shell reads these heredocs itself.
+            // `RUN cat <<EOF`: the shell reads such heredocs itself, so they are appended to the command with
+            // their end markers.
             (Command::Shell(text), docs) => {
                 let mut text = text.clone();
                 for doc in docs {
@@ -135,7 +137,8 @@ impl Evaluation<'_> {
         for written in &run.mounts {
             mounts.push(self.evaluate_mount(written, scope, located)?);
         }
-        let (env, proxies) = self.build_command_env();
+        let env = self.build_command_env();
+        let proxies = self.build_proxy_env();
         let cwd = resolve_path("/", &self.config.working_dir);
         let user = self.config.user.clone();
         let network = run.network;
@@ -163,6 +166,8 @@ impl Evaluation<'_> {
         let origin = self.graph.resolve_origin(from.as_deref(), self.stage, located.line)?;
         // The client chooses the registry for a short image name such as `alpine` before the build, when
         // variables have no values yet. So a name that results from a variable must contain its registry.
+        // `find_copied_sources` returns the names as written, so a name that it lacks results from a
+        // variable.
         let results_from_variable = |from: &String| !find_copied_sources(&located.instruction).contains(from);
         if let Origin::Image(image) = &origin
             && explicit_registry(image).is_none()
@@ -190,51 +195,42 @@ impl Evaluation<'_> {
         let mut sources = Vec::with_capacity(copy.sources.len());
         for source in &copy.sources {
             sources.push(match source {
-                CopyInstructionSource::Heredoc(doc) => CopySource::Document {
-                    name: doc.name.clone(),
-                    content: if doc.replace_variables {
-                        scope.expand_heredoc(&doc.content, located.line)?
-                    } else {
-                        doc.content.clone()
-                    },
-                },
+                CopyInstructionSource::Heredoc(doc) => evaluate_heredoc(doc, scope, located.line)?,
                 CopyInstructionSource::Path(text) if is_add => {
-                    let text = expand(text)?;
-                    let is_url = text.starts_with("http://") || text.starts_with("https://");
-                    match GitSource::parse(&text).map_err(|e| fail(format!("{text:.200}: {e:#}")))? {
-                        Some(mut source) => {
-                            source.keep_git_dir |= copy.keep_git_dir;
-                            CopySource::Git(source)
-                        }
-                        None if is_url => CopySource::Url(text),
-                        None => CopySource::Path(text),
-                    }
+                    parse_add_source(expand(text)?, copy.keep_git_dir, located.line)?
                 }
                 CopyInstructionSource::Path(text) => CopySource::Path(expand(text)?),
             });
         }
-        let text = expand(&copy.destination)?;
-        if text.is_empty() {
+        let written_destination = expand(&copy.destination)?;
+        if written_destination.is_empty() {
             return Err(fail("the destination is empty after replacing variables".into()));
         }
-        let destination = resolve_path(&self.config.working_dir, &text);
-        let into_directory = text.ends_with('/') || text == "." || text.ends_with("/.");
+        let destination = resolve_path(&self.config.working_dir, &written_destination);
+        let into_directory = written_destination.ends_with('/')
+            || written_destination == "."
+            || written_destination.ends_with("/.");
         let has_several_sources = sources.len() > 1;
         if has_several_sources && !into_directory {
-            return Err(fail(format!("with several sources, the destination {text} must end in '/'")));
+            return Err(fail(format!(
+                "with several sources, the destination {written_destination} must end in '/'"
+            )));
         }
         let checksum = copy.checksum.as_deref().map(expand).transpose()?;
         match (&checksum, sources.as_mut_slice()) {
+            // The checksum of a URL is checked during the download, with `CopyStep::checksum`.
             (None, _) | (Some(_), [CopySource::Url(_)]) => {}
             (Some(checksum), [CopySource::Git(source)]) => {
                 source.set_checksum(checksum).map_err(|e| DockerfileError::new(located.line, e))?;
             }
             _ => return Err(fail("--checksum requires a single URL or Git repository as source".into())),
         }
-        let chmod = copy.chmod.as_deref().map(expand).transpose()?;
-        let chmod = chmod
-            .map(|text| parse_chmod(&text).map_err(|e| DockerfileError::new(located.line, e)))
-            .transpose()?;
+        let chmod = match &copy.chmod {
+            Some(text) => {
+                Some(parse_chmod(&expand(text)?).map_err(|e| DockerfileError::new(located.line, e))?)
+            }
+            None => None,
+        };
         Ok(Step::Copy(Box::new(CopyStep {
             sources,
             origin: self.graph.resolve_origin(copy.from.as_deref(), self.stage, located.line)?,
@@ -252,6 +248,31 @@ impl Evaluation<'_> {
     }
 }
 
+/// Returns a heredoc as a source of `COPY` or `ADD`. Its variables are replaced unless its name is quoted.
+fn evaluate_heredoc(doc: &Heredoc, scope: &Scope<'_>, line: usize) -> DockerfileResult<CopySource> {
+    let content =
+        if doc.replace_variables { scope.expand_heredoc(&doc.content, line)? } else { doc.content.clone() };
+    Ok(CopySource::Document { name: doc.name.clone(), content })
+}
+
+/// Decides whether a source of `ADD` is a Git repository, another URL, or a path. `keep_git_dir` is the flag
+/// of the instruction.
+fn parse_add_source(text: String, keep_git_dir: bool, line: usize) -> DockerfileResult<CopySource> {
+    let is_url = text.starts_with("http://") || text.starts_with("https://");
+    let repository =
+        GitSource::parse(&text).map_err(|e| DockerfileError::new(line, format!("{text:.200}: {e:#}")))?;
+    Ok(match repository {
+        Some(mut source) => {
+            source.keep_git_dir |= keep_git_dir;
+            CopySource::Git(source)
+        }
+        None if is_url => CopySource::Url(text),
+        None => CopySource::Path(text),
+    })
+}
+
+/// Parses octal bits such as `755`, or changes such as `u=rwX,go-w`.
+/// The change `go-w` becomes `("go", '-', "w")`.
 fn parse_chmod(text: &str) -> Result<Chmod> {
     let format_error =
         || format!("--chmod={text:.40} is invalid: use bits such as 755, or changes such as u=rwX,go=rX");
@@ -283,6 +304,7 @@ impl Chmod {
         let mut mode = mode & 0o7777;
         for (classes, sign, letters) in changes {
             let all_classes = classes.is_empty() || classes.contains('a');
+            // `mask` collects the bits that `=` clears, and `bits` those that the letters name.
             let mut mask = 0;
             let mut bits = 0;
             // Each class has three bits at its own position, and one special bit: set-user-ID, set-group-ID
@@ -291,13 +313,14 @@ impl Chmod {
                 if !all_classes && !classes.contains(class) {
                     continue;
                 }
-                // `=` replaces the bits in the mask. The sticky bit is not in it.
+                // `o=` does not clear the sticky bit.
                 mask |= (0o7 << shift) | if class == 'o' { 0 } else { special };
                 for letter in letters.chars() {
                     bits |= match letter {
                         'r' => 0o4 << shift,
                         'w' => 0o2 << shift,
                         'x' => 0o1 << shift,
+                        // `X` is `x` for directories and for files that someone may already execute.
                         'X' if is_directory || mode & 0o111 != 0 => 0o1 << shift,
                         's' if class != 'o' => special,
                         't' => 0o1000,
