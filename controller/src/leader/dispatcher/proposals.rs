@@ -27,19 +27,18 @@ pub(super) async fn run(sessions: Arc<Sessions>) -> LoopResult {
                 .push(async move { proposer.propose_all(proposal.commands).await.map(|()| proposal.kind) });
         }
         tokio::select! {
-                    () = sessions.commands_due.notified() => {}
-                    Some(applied) = pending.next() => {
-                        let kind = applied?;
-                        sessions.with_dispatcher(|dispatcher, _, _| dispatcher.mark_applied(kind));
-                        if kind == ProposalKind::Reports {
-                            // The dispatcher's queue of task reports is bounded, and has more capacity now.
-                            // Wake the sessions that wait for
-        // it in `wait_for_capacity`.
-                            sessions.reports_applied.notify_waiters();
-                        }
-                    }
-                    // At this time, the dispatcher checks for silent nodes, which it may declare down.
-                    () = tokio::time::sleep_until(sessions.to_instant(deadline)) => {}
+            () = sessions.commands_due.notified() => {}
+            Some(applied) = pending.next() => {
+                let kind = applied?;
+                sessions.with_dispatcher(|dispatcher, _, _| dispatcher.mark_applied(kind));
+                if kind == ProposalKind::Reports {
+                    // The dispatcher's queue of task reports is bounded, and has more capacity now. Wake the
+                    // sessions that wait for it in `wait_for_capacity`.
+                    sessions.reports_applied.notify_waiters();
                 }
+            }
+            // At this time, the dispatcher checks for silent nodes, which it may declare down.
+            () = tokio::time::sleep_until(sessions.to_instant(deadline)) => {}
+        }
     }
 }
