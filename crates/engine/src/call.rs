@@ -1,4 +1,5 @@
-//! Requests: path, query and body in the form that clients of the API send them.
+//! `Call` is one HTTP request to Docker's API. Its methods read the query and the body in the lenient way of
+//! Docker's daemon, because clients depend on that.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
@@ -25,7 +26,8 @@ pub(crate) struct Call {
     /// The wrapper makes the call `Sync`, so that async functions can keep a shared reference to it while
     /// they wait.
     body: SyncWrapper<Body>,
-    /// Connection, if the client may request to use it for a stream (`docker attach`).
+    /// Gives access to the raw connection, if the client has asked to upgrade it to a stream (`docker
+    /// attach`).
     pub(crate) upgrade: Option<OnUpgrade>,
 }
 
@@ -91,7 +93,8 @@ impl Call {
         }
     }
 
-    /// Reads and parses a JSON body as Go does (see [`json`]). An empty body gives the default value.
+    /// Reads and parses a JSON body as leniently as Go does (see [`json`]). An empty body gives the default
+    /// value.
     pub(crate) async fn json<T: DeserializeOwned + Default>(&mut self) -> Result<T, ApiError> {
         match self.read_json().await? {
             None => Ok(T::default()),
@@ -116,6 +119,7 @@ impl Call {
     }
 }
 
+/// Splits and decodes a query: `a=x+y&b` gives `("a", "x y")` and `("b", "")`.
 fn parse_query(query: &str) -> Vec<(String, String)> {
     let decode = |text: &str| {
         let text = text.replace('+', " ");

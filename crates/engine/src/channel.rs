@@ -13,10 +13,10 @@ use tower::Service;
 
 /// Bytes that can wait in each direction of the connection.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Bytes that can wait in a call until its receiver reads them.
+/// HTTP/2 window of one gRPC call: the bytes that can wait until its receiver reads them.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// Bytes that can wait in all calls. With the largest possible value, a client that does not read its output
-/// never blocks the calls of other clients.
+/// HTTP/2 window that all calls share. It has the largest possible value, so that a client that does not read
+/// its output never blocks the calls of other clients.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// Returns a channel to gRPC services in this process. They are served until all clones of the channel are
@@ -38,6 +38,7 @@ where
             tracing::error!(%error, "the control API of an endpoint has failed");
         }
     });
+    // Each connection is an in-memory pipe, whose other end goes to the server above. The URI is not used.
     let connect = tower::service_fn(move |_: Uri| {
         let (client, server) = tokio::io::duplex(BUFFER_BYTES);
         let sent = connections.send(server);

@@ -1,7 +1,8 @@
 //! Containers: all routes below `/containers`, and `/commit`.
 //!
 //! * `request`, `definition`: settings as clients write and read them; `spec`: converts them to Wharf's spec
-//! * `stored_names`: names in the settings of a node's containers, for the cluster's endpoint
+//! * `stored_names`: translates the names in a container's settings from `data`, as at a node's socket, to
+//!   `data@node`, as in the cluster
 //! * `container`: a container with its state; `lookup`: finds containers in the cluster
 //! * `links`: changes links and settings in networks after the creation
 //! * `control`: starts, stops, pauses and renames containers; `mounts`, `networking`, `sizes`: parts of lists

@@ -1,4 +1,8 @@
-//! `/containers/{id}/archive`: copies files into a container and out of it, also if it does not run.
+//! `/containers/{id}/archive` (`docker cp`): copies files into a container and out of it, even if it is
+//! stopped.
+//!
+//! The container's node does the work. `Engine::interact` sends it a request, and returns a `Session`: a
+//! stream of frames to and from the node.
 
 use std::sync::Arc;
 
@@ -21,6 +25,7 @@ use crate::{
     times,
 };
 
+/// Header with the size, mode and other properties of the path.
 const STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
 const TAR: &str = "application/x-tar";
 
@@ -38,9 +43,10 @@ pub(super) async fn archive(engine: &Arc<Engine>, call: Call, name: &str) -> Rep
 async fn stat(engine: &Engine, container: &Container, path: &str) -> Reply {
     let request = StatPath { path: Bytes::copy_from_slice(path.as_bytes()) };
     let mut session = engine.interact(&container.task.id, What::StatPath(request)).await?;
-    let found = next_found(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
+    let found =
+        receive_properties(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
     let mut response = reply::empty(StatusCode::OK);
-    response.headers_mut().insert(STAT_HEADER, describe(path, &found)?);
+    response.headers_mut().insert(STAT_HEADER, encode_stat_header(path, &found)?);
     Ok(response)
 }
 
@@ -51,16 +57,17 @@ async fn copy_out(engine: &Engine, container: &Container, path: &str) -> Reply {
         name: choose_archive_name(path).into(),
     };
     let mut session = engine.interact(&container.task.id, What::CopyOut(request)).await?;
-    let found = next_found(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
+    let found =
+        receive_properties(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
     engine.events.publish_container("archive-path", container, &[("path", path.to_owned())]);
     let mut response = stream_output(session);
-    response.headers_mut().insert(STAT_HEADER, describe(path, &found)?);
+    response.headers_mut().insert(STAT_HEADER, encode_stat_header(path, &found)?);
     Ok(response)
 }
 
 /// Returns the last part of a path as Go's `filepath.Base` does: slashes at the end do not count, and `/` has
 /// the name `/`.
-fn last_part(path: &str) -> &str {
+fn base_name(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" => "/",
         path => path.rsplit('/').next().unwrap_or(path),
@@ -71,9 +78,10 @@ fn last_part(path: &str) -> &str {
 /// `/` for the root. Returns an empty string for other paths. Docker's clients depend on this: to copy such a
 /// path into a new directory, they replace the `/` or `.` at the start of all names in the archive.
 fn choose_archive_name(path: &str) -> &'static str {
-    if last_part(path) == "." {
+    if base_name(path) == "." {
         return ".";
     }
+    // Paths such as `/` and `/etc/..` lead to the root, whose depth is 0.
     let depth = path.split('/').fold(0_usize, |depth, part| match part {
         "" | "." => depth,
         ".." => depth.saturating_sub(1),
@@ -82,8 +90,9 @@ fn choose_archive_name(path: &str) -> &'static str {
     if depth == 0 { "/" } else { "" }
 }
 
-/// Returns a response whose body is the output of an interaction, which is a tar archive.
+/// Returns a response whose body is the tar archive that a node sends in `session`.
 pub(crate) fn stream_output(session: Session) -> Response {
+    // The state is `None` after an error, which ends the stream.
     let chunks = stream::unfold(Some(session), |session| async move {
         let mut session = session?;
         loop {
@@ -103,7 +112,8 @@ pub(crate) fn stream_output(session: Session) -> Response {
 }
 
 async fn copy_in(engine: &Engine, container: &Container, path: &str, mut call: Call) -> Reply {
-    // With this flag, the files belong to the user of the container's program.
+    // With this flag, the files belong to the container's user (`docker run --user`). If `user` is empty,
+    // they keep the owners that they have in the archive.
     let definition = if call.flag("copyUIDGID") { container.definition() } else { None };
     let user = definition.map(|definition| definition.config.user);
     let request = CopyIn {
@@ -112,10 +122,12 @@ async fn copy_in(engine: &Engine, container: &Container, path: &str, mut call: C
         user: user.unwrap_or_default(),
         ..CopyIn::default()
     };
-    // The archive has names of its own, so the target must be an existing directory.
+    // The archive is unpacked into `path`, which must therefore be an existing directory. `PATH/.` stands for
+    // the content of a directory.
     let target = StatPath { path: Bytes::from([path.as_bytes(), b"/."].concat()) };
     let mut session = engine.interact(&container.task.id, What::StatPath(target)).await?;
-    let found = next_found(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
+    let found =
+        receive_properties(&mut session).await.map_err(|error| explain_missing(error, container, path))?;
     reject_if(!found.folder, "extraction point is not a directory")?;
     let session = engine.interact(&container.task.id, What::CopyIn(request)).await?;
     session.send_body(call.take_body()).await?;
@@ -124,8 +136,8 @@ async fn copy_in(engine: &Engine, container: &Container, path: &str, mut call: C
     Ok(reply::empty(StatusCode::OK))
 }
 
-/// Returns the properties of a path, which come before any other data.
-async fn next_found(session: &mut Session) -> Result<Found, ApiError> {
+/// Waits for the frame with the properties of the requested path. The node sends it before any other data.
+async fn receive_properties(session: &mut Session) -> Result<Found, ApiError> {
     loop {
         match session.next_frame().await? {
             Frame::Found(found) => return Ok(found),
@@ -143,10 +155,10 @@ fn explain_missing(error: ApiError, container: &Container, path: &str) -> ApiErr
     ApiError::not_found(format!("Could not find the file {path} in container {}", container.name()))
 }
 
-/// Encodes the properties of a path.
-fn describe(path: &str, found: &Found) -> Result<HeaderValue, ApiError> {
+/// Returns the value of `STAT_HEADER`: the properties of a path as JSON in Base64.
+fn encode_stat_header(path: &str, found: &Found) -> Result<HeaderValue, ApiError> {
     let stat = json!({
-        "name": last_part(path),
+        "name": base_name(path),
         "size": found.size,
         "mode": go_mode(found.mode),
         "mtime": times::rfc3339(u64::try_from(found.modified).unwrap_or(0)),
@@ -222,14 +234,14 @@ mod tests {
             modified: 1000,
             ..Found::default()
         };
-        let header = describe("/etc/a/", &found).unwrap();
+        let header = encode_stat_header("/etc/a/", &found).unwrap();
         let stat: Value = serde_json::from_slice(&STANDARD.decode(header.as_bytes()).unwrap()).unwrap();
         assert_eq!(
             (&stat["name"], &stat["size"], &stat["linkTarget"]),
             (&json!("a"), &json!(5), &json!("b"))
         );
         assert_eq!(stat["mtime"], json!("1970-01-01T00:00:01Z"));
-        let root = describe("/", &found).unwrap();
+        let root = encode_stat_header("/", &found).unwrap();
         let stat: Value = serde_json::from_slice(&STANDARD.decode(root.as_bytes()).unwrap()).unwrap();
         assert_eq!(stat["name"], json!("/"));
     }

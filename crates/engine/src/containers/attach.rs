@@ -1,5 +1,8 @@
-//! `POST /containers/{id}/attach`: connects a client to the input and output of a container, also before its
-//! start.
+//! `POST /containers/{id}/attach`: connects a client to the input and output of a container. This is possible
+//! before the container has started, which `docker run` needs.
+//!
+//! The handler opens a `Session`, which is a stream of frames to and from the container's node, and sends the
+//! headers of the response. A tokio task then copies data between the session and the client's connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +29,8 @@ use crate::{
 
 /// Docker's keys to detach from a terminal.
 const DEFAULT_DETACH_KEYS: &str = "ctrl-p,ctrl-q";
-/// Time for a client to read the headers before the log follows. docker-py loses output that it reads
-/// together with them.
+/// Delay between the headers and the existing log. docker-py loses output that it reads together with the
+/// headers.
 const LOG_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
@@ -35,27 +38,29 @@ pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     let container = lookup::find(engine, name).await?;
     check_state(&container, name)?;
     let terminal = container.spec().terminal.unwrap_or_default();
-    // Without a terminal, standard output and standard error share the connection.
+    // Without a terminal, standard output and standard error are separate streams that share the connection,
+    // so each piece of output gets a header that names its stream.
     let multiplexed = !terminal.tty;
     let has_input = call.flag("stdin") && terminal.stdin_open && call.can_stream_input();
     let closes_input = container.definition().is_some_and(|definition| definition.config.stdin_once);
     let request = AttachRequest {
         input: has_input,
-        // As in Docker, a terminal stays open at the end of a client's input.
+        // As in Docker, the input of a terminal stays open when a client's input ends.
         owns_input: has_input && closes_input && !terminal.tty,
         stdout: call.flag("stdout"),
         stderr: call.flag("stderr"),
         logs: call.flag("logs"),
         detach_keys: terminal.tty.then_some(detach_keys),
     };
-    // The client starts the container as soon as it gets the headers. To miss no output, it is attached
-    // before.
+    // The client starts the container as soon as it gets the headers. So the session is opened before the
+    // headers are sent, or the first output would be lost. Without `stream`, the client gets at most the
+    // existing log.
     let session = if call.flag("stream") {
         let options = Attach { input: request.input, owner: request.owns_input };
         match start_session(engine, &container, options).await {
             Ok(session) => Some(session),
-            // The node could not create the container. The client gets the reason when it starts the
-            // container.
+            // The node could not create the container. This is no error of this request: the client gets the
+            // reason when it starts the container.
             Err(error) if container.is_standalone() && error.status == StatusCode::CONFLICT => {
                 tracing::debug!(container = container.name(), %error, "cannot attach to a container");
                 None
@@ -76,6 +81,7 @@ pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
 
 /// Settings of a client that attaches.
 struct AttachRequest {
+    /// True if the client's input is forwarded to the container.
     input: bool,
     /// True if the container's input is closed when the client's input ends.
     owns_input: bool,
@@ -87,8 +93,8 @@ struct AttachRequest {
     detach_keys: Option<DetachKeys>,
 }
 
-/// Parses the keys to detach from a terminal. Docker's are the default. Most clients detect them by
-/// themselves.
+/// Parses the keys to detach from a terminal. An empty text selects Docker's default keys. Most clients
+/// detect the keys themselves.
 pub(crate) fn parse_detach_keys(text: &str) -> Result<DetachKeys, ApiError> {
     let keys = if text.is_empty() { DEFAULT_DETACH_KEYS } else { text };
     DetachKeys::parse(keys)
@@ -121,6 +127,8 @@ async fn start_session(engine: &Engine, container: &Container, options: Attach) 
     }
 }
 
+/// Serves an attached client until it detaches or disconnects, or the output ends. Sends the existing log if
+/// it was requested, and then forwards input and output if there is a `session`.
 async fn serve(
     engine: &Arc<Engine>,
     container: &Container,
@@ -150,12 +158,13 @@ async fn serve(
         });
         match streams::forward(input, &mut output, &sender, &mut frames).await {
             Outcome::Detached => {
-                // The node ends the interaction when it has disconnected the client.
+                // Tell the node, and wait until it has disconnected the client and ends the session.
                 let _ = sender.send(client_frame::Frame::Leave(Leave {}).into()).await;
                 let _ = frames.finish().await;
                 engine.events.publish_container("detach", container, &[]);
             }
-            // The client learns the reason from the state of the container.
+            // The headers were sent long ago, so the error can only be written to the client's standard
+            // error.
             Outcome::Failed(error) => {
                 tracing::debug!(container = container.name(), %error, "an attached client was disconnected");
                 let _ = output.write(StdStream::Stderr, format!("{error}\r\n").as_bytes()).await;
@@ -184,7 +193,8 @@ async fn send_log<W: AsyncWrite + Unpin>(
         }
     };
     while let Some(Ok(lines)) = log.next().await {
-        // A disconnected client is noticed when the container writes.
+        // The error need not be reported: `serve` notices a disconnected client when it forwards the next
+        // output.
         if output.write_frames(&lines).await.is_err() {
             return;
         }

@@ -1,5 +1,7 @@
-//! Checkpoints of standalone containers: `docker checkpoint create`, `ls` and `rm`, and the option of
-//! `docker start`.
+//! Checkpoints of standalone containers: `docker checkpoint create`, `ls` and `rm`, and
+//! `docker start --checkpoint`.
+//!
+//! The container's node stores the checkpoints. `Engine::act` sends it a request and waits for the reply.
 
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ struct CreateRequest {
     #[serde(rename = "CheckpointID")]
     name: String,
     checkpoint_dir: String,
+    /// True to stop the container after the checkpoint.
     exit: bool,
 }
 
@@ -35,6 +38,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
 
 pub(super) async fn list(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let container = find_container(engine, name, call.param("dir")).await?;
+    // A request without an action lists the checkpoints. The reply has one name per line.
     let names = engine.act(&container.task.id, What::Checkpoint(CheckpointAction::default())).await?.message;
     reply::json_list(&names.lines().collect::<Vec<_>>(), |name| json!({ "Name": name }))
 }
@@ -46,7 +50,7 @@ pub(super) async fn remove(engine: &Arc<Engine>, call: &Call, name: &str, checkp
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Returns the interaction for a request to start a container, if the request names a checkpoint.
+/// Returns the request to the node for `docker start --checkpoint`, or `None` for an ordinary start.
 pub(super) fn parse_start(call: &Call) -> Result<Option<What>, ApiError> {
     check_directory(call.param("checkpoint-dir"))?;
     let action =

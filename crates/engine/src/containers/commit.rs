@@ -1,5 +1,8 @@
-//! `POST /commit`: creates an image from a container. Also lists the changed files of a container, and
-//! exports all files.
+//! `POST /commit` (`docker commit`) creates an image from a container. This module also implements `docker
+//! diff` and `docker export`.
+//!
+//! The container's node does the work. `Engine::interact` sends it a request, and returns a stream of the
+//! frames with which it replies.
 
 use std::sync::Arc;
 
@@ -19,25 +22,30 @@ use crate::{
 pub(super) async fn commit(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let name =
         call.param("container").ok_or_else(|| ApiError::invalid("missing parameter: container"))?.to_owned();
-    let settings =
-        call.read_json().await?.map(|body| json::parse::<Config>(&body)).transpose()?.unwrap_or_default();
+    let mut config: Config = match call.read_json().await? {
+        Some(body) => json::parse(&body)?,
+        None => Config::default(),
+    };
     let container = lookup::find(engine, &name).await?;
     // Only the node knows the settings that `docker update` has changed.
     let live = inspect::read_live(engine, &container).await;
-    let mut config = settings;
-    add_image_settings(&mut config, inspect::current_definition(&container, live.as_ref()).config);
+    // The container's settings fill in what the request leaves open, in the same way as the settings of an
+    // image do for a new container.
+    let container_config = inspect::current_definition(&container, live.as_ref()).config;
+    add_image_settings(&mut config, container_config);
     let text = |name: &str| call.param(name).unwrap_or_default().to_owned();
     let request = Commit {
         name: image_name(&text("repo"), &text("tag")),
         message: text("comment"),
         author: text("author"),
         changes: call.params("changes").flat_map(str::lines).map(str::to_owned).collect(),
-        config: image_settings(&config)?.into(),
+        config: encode_image_settings(&config)?.into(),
         // Docker pauses the container by default.
         pause: call.param("pause").is_none() || call.flag("pause"),
         // Stores the image instead of pushing it.
         local: true,
-        // The cluster's endpoint stores images in a registry. A node's endpoint stores them on the node.
+        // At the cluster's endpoint, this is the address of the registry that holds the cluster's images. At
+        // a node's socket it is empty, and the image is stored on the node.
         store: images::find_image_registry(engine).await?.unwrap_or_default(),
         ..Commit::default()
     };
@@ -65,14 +73,13 @@ fn image_name(repository: &str, tag: &str) -> String {
 
 /// Encodes the settings of the new image. They replace the settings of the container's image, so they have to
 /// be complete.
-fn image_settings(config: &Config) -> Result<Vec<u8>, ApiError> {
-    let encoded = serde_json::to_value(config).map(|mut settings| {
-        if let Value::Object(fields) = &mut settings {
-            fields.retain(|_, value| !value.is_null());
-        }
-        settings.to_string().into_bytes()
-    });
-    encoded.map_err(|error| ApiError::internal(format!("cannot encode the settings: {error}")))
+fn encode_image_settings(config: &Config) -> Result<Vec<u8>, ApiError> {
+    let mut settings = serde_json::to_value(config)
+        .map_err(|error| ApiError::internal(format!("cannot encode the settings: {error}")))?;
+    if let Value::Object(fields) = &mut settings {
+        fields.retain(|_, value| !value.is_null());
+    }
+    Ok(settings.to_string().into_bytes())
 }
 
 /// `GET /containers/{id}/changes`: the files that differ from the image.
@@ -113,7 +120,7 @@ mod tests {
     #[test]
     fn an_image_has_the_settings_of_its_container() {
         let config = br#"{"Env":["A=x"],"Cmd":["a"],"Entrypoint":null,"Labels":{"l":"1"},"Volumes":null}"#;
-        let settings = image_settings(&json::parse(config).unwrap()).unwrap();
+        let settings = encode_image_settings(&json::parse(config).unwrap()).unwrap();
         let settings: Value = serde_json::from_slice(&settings).unwrap();
         assert_eq!(
             (&settings["Env"], &settings["Cmd"], &settings["Labels"]),

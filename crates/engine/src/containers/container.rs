@@ -5,7 +5,9 @@
 //! * A container of `wharf run` ends with its program.
 //! * A task of a service has the name and the labels that it would have in Docker Swarm.
 //!
-//! The first two kinds are stored as services with a single task, in the stack `run`.
+//! Each container of the first two kinds is stored as a service with a single task, in the stack `run`. The
+//! container `web` is the service `run/web`. If it was created at the Docker socket of the node `a1`, it is
+//! `run/web@a1`, and only that socket shows it as `web`.
 
 use std::{
     collections::BTreeMap,
@@ -34,12 +36,14 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Container {
     pub(crate) task: v1::Task,
-    /// Service that defines the container. It is empty in lists, whose tasks contain what they show of it.
+    /// Service that defines the container. It is empty if the container comes from a list. `task.listed` then
+    /// has the part of the service that lists show.
     pub(crate) service: Arc<v1::Service>,
-    /// True at the socket of the container's node, which shows names without the node.
+    /// True if the request came through the socket of the container's node, which shows names without
+    /// `@node`.
     pub(crate) is_local: bool,
-    /// Results of [`Container::id`] and [`Container::summary`], which are needed several times for each
-    /// container of a list.
+    /// Cached results of [`Container::id`] and [`Container::summary`], which are needed several times for
+    /// each container of a list.
     pub(crate) id: OnceLock<String>,
     pub(crate) summary: OnceLock<Summary>,
 }
@@ -93,7 +97,7 @@ impl Container {
         self.id.get_or_init(|| ids::container_id(self.task_id())).clone()
     }
 
-    /// Returns the id of the task.
+    /// Returns the id of the task, or 0 if the task has no valid id.
     pub(crate) fn task_id(&self) -> TaskId {
         self.task.id.parse().unwrap_or(TaskId(0))
     }
@@ -106,6 +110,8 @@ impl Container {
         self.to_swarm_task().name()
     }
 
+    /// Returns the values from which a swarm derives the name and labels of a task. Missing ids are 0, such
+    /// as the node of a task that is not placed yet.
     fn to_swarm_task(&self) -> SwarmTask<'_> {
         SwarmTask {
             service: &self.task.service,
@@ -116,13 +122,14 @@ impl Container {
         }
     }
 
-    /// Returns the name that clients see for the container or one of its networks and volumes.
+    /// Returns the name that clients see for the container or one of its networks and volumes: `web@a1` is
+    /// `web` at the socket of the node `a1`.
     pub(crate) fn shown_name<'a>(&self, name: &'a str) -> &'a str {
         if self.is_local { shown_name(name, &self.task.node) } else { name }
     }
 
-    /// Returns the name in the cluster of a container of `docker run` or `wharf run`. Returns `None` for
-    /// tasks of services.
+    /// Returns the name of a container of `docker run` or `wharf run` within the stack `run`: `web@a1` for
+    /// the service `run/web@a1`. Returns `None` for tasks of ordinary services.
     pub(crate) fn run_name(&self) -> Option<&str> {
         self.task.service.strip_prefix(RUN_STACK)?.strip_prefix('/')
     }
@@ -154,7 +161,8 @@ impl Container {
         version.and_then(|version| version.template.as_ref()).or_else(current)
     }
 
-    /// Returns the settings of the container.
+    /// Returns the settings of the container, from the list entry if there is one, and otherwise from the
+    /// template.
     pub(crate) fn spec(&self) -> &v1::ContainerSpec {
         let listed = self.task.listed.as_ref().and_then(|listed| listed.spec.as_ref());
         listed.or_else(|| self.template()?.container.as_ref()).unwrap_or(&EMPTY_SPEC)
@@ -172,13 +180,16 @@ impl Container {
         self.summary.get_or_init(|| self.decode_summary())
     }
 
+    /// Returns the summary that was stored when a client of Docker created the container. For other
+    /// containers, derives it from the spec.
     fn decode_summary(&self) -> Summary {
         let stored = self.spec().lifecycle.as_ref();
         if let Some(summary) = stored.and_then(|lifecycle| serde_json::from_slice(&lifecycle.summary).ok()) {
             return summary;
         }
         let spec = self.spec();
-        // `posted` has the name of the image as a client of Docker wrote it.
+        // `posted` is the service as a client of Docker's swarm API sent it. It has the name of the image as
+        // the user wrote it.
         let posted = match (&self.task.listed, &self.service.spec) {
             (Some(listed), _) => listed.posted.as_str(),
             (None, Some(service)) => &service.posted,
@@ -203,6 +214,7 @@ impl Container {
     pub(crate) fn labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.spec().labels.clone();
         if let Some(name) = self.run_name() {
+            // A Compose project that was created at another endpoint is shown with its origin: `shop@a1`.
             mark_project(name, self.is_local, &mut labels);
             return labels;
         }
@@ -214,7 +226,8 @@ impl Container {
 
     /// Returns the state.
     pub(crate) fn status(&self) -> Status {
-        // Tasks of a removed service of a stack show their own state until they have stopped.
+        // Only containers of `docker run` and `wharf run` are shown as being removed. The tasks of an
+        // ordinary service that is being removed show their own state until they have stopped.
         let is_removing =
             self.service.removing || self.task.listed.as_ref().is_some_and(|listed| listed.removing);
         if is_removing && self.run_name().is_some() {
@@ -245,8 +258,8 @@ impl Container {
         self.task.addresses.iter().filter(|address| self.shows_network(&address.network))
     }
 
-    /// Returns whether clients see a network of the container. As in a swarm, only tasks of services show the
-    /// ingress network, which publishes ports on every node.
+    /// Returns whether clients see a network of the container. Standalone containers hide the ingress
+    /// network, which publishes ports on every node: in a swarm, only tasks of services have it.
     pub(crate) fn shows_network(&self, name: &str) -> bool {
         name != INGRESS_NETWORK || !self.is_standalone()
     }

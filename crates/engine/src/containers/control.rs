@@ -3,6 +3,9 @@
 //! Standalone containers were created with Docker's API, and can be started again. All other containers
 //! belong to services or to `wharf run`, and end with their program.
 //!
+//! The container's node carries out the actions. `Engine::act` sends it a request and waits for the reply
+//! (`Ended`), which has a code, 0 for success, and a message.
+//!
 //! This module publishes only events that do not follow from a container's state. The module `events` derives
 //! the others, such as `start` and `die`.
 
@@ -30,22 +33,24 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Messages in a node's reply that report the container's state: after a start, that it was running already,
-/// and after a stop, that it is not running.
+/// Message in a node's reply to a start if the container was running already.
 const RUNNING: &str = "running";
+/// Message in a node's reply to `What::Stop` if the container was not running, and in its reply to
+/// `What::Kill` if the node has waited until the container exited.
 const EXITED: &str = "exited";
 /// Exit codes of programs that cannot be executed, or do not exist.
 const INVALID_PROGRAM: [i32; 2] = [126, 127];
 /// Size in bytes up to which the body of a request to start a container is ignored, as in Docker. It is too
 /// short for settings.
 const MAX_IGNORED_BODY: usize = 7;
-/// Number of attempts to remove a container that did not start, and the time between them, while no
-/// controller responds.
+/// Number of attempts to remove a container that did not start, while no controller responds.
 const REMOVAL_ATTEMPTS: u32 = 60;
+/// Time between these attempts.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait until the cluster shows that a container was paused or resumed.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// `docker start`. If the first start of a container with `--rm` fails, the container is removed.
 pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
     // Very old clients sent settings here.
     if call.read_body().await?.len() > MAX_IGNORED_BODY {
@@ -54,9 +59,11 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
     let container = lookup::find(engine, name).await?;
     container.require_standalone("start")?;
     check_networks(&container)?;
-    let start = super::checkpoints::parse_start(&call)?
-        .unwrap_or_else(|| What::Start(StartContainer { networks: Some(list_networks(&container)) }));
-    let result = engine.act(&container.task.id, start).await;
+    let request = match super::checkpoints::parse_start(&call)? {
+        Some(start_from_checkpoint) => start_from_checkpoint,
+        None => What::Start(StartContainer { networks: Some(list_networks(&container)) }),
+    };
+    let result = engine.act(&container.task.id, request).await;
     let error = match result {
         Ok(answer) if answer.code == 0 && answer.message == RUNNING => {
             return Ok(reply::empty(StatusCode::NOT_MODIFIED));
@@ -65,10 +72,12 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
         Ok(answer) => start_error(answer),
         Err(error) => error,
     };
-    let is_removable = || container.definition().is_some_and(|definition| definition.host_config.auto_remove);
-    if container.status() == Status::Created && is_removable() {
+    let has_auto_remove =
+        || container.definition().is_some_and(|definition| definition.host_config.auto_remove);
+    if container.status() == Status::Created && has_auto_remove() {
         let removal = tokio::spawn(remove_unstarted(engine.clone(), container));
-        // Without a controller, the removal can take a minute, so the client gets the error first.
+        // Normally the client gets the error after the removal. If no controller responds, the removal can
+        // take a minute, so it continues in the background.
         if error.status != StatusCode::SERVICE_UNAVAILABLE {
             // Fails only if the removal panics.
             let _ = removal.await;
@@ -77,7 +86,8 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
     Err(error)
 }
 
-/// Returns a container's networks. The node may not know yet that the client has just changed them.
+/// Returns a container's networks, to be sent with a start. If the client has just changed them, the node may
+/// not have received the change from the controllers yet.
 fn list_networks(container: &Container) -> KnownNetworks {
     let networks = container.task.networks.iter();
     KnownNetworks { addresses: networks.map(|(name, used)| (name.clone(), used.address.clone())).collect() }
@@ -96,8 +106,8 @@ fn check_networks(container: &Container) -> Result<(), ApiError> {
     }
 }
 
-/// Removes a container whose program did not start. Nobody else does, and `docker run --rm` waits for the
-/// removal.
+/// Removes a container with `--rm` whose program did not start. No other component removes such a container,
+/// and `docker run --rm` waits for the removal.
 async fn remove_unstarted(engine: Arc<Engine>, container: Container) {
     for _ in 0..REMOVAL_ATTEMPTS {
         match remove_container(&engine, &container, AnonymousVolumes::Remove).await {
@@ -123,11 +133,16 @@ fn start_error(ended: Ended) -> ApiError {
 pub(super) async fn stop(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let container = lookup::find(engine, name).await?;
     let options = parse_stop_options(call)?;
+    // Publishes the event `kill`. `finish_stop` returns when the event `stop` has followed.
     let events = engine.events.begin_stop(&container, find_stop_signal(&container, &options));
-    if !container.is_standalone() {
+    if container.is_standalone() {
+        let ended = engine.act(&container.task.id, What::Stop(options)).await?;
+        let was_stopped_already = ended.message == EXITED;
+        if was_stopped_already {
+            return Ok(reply::empty(StatusCode::NOT_MODIFIED));
+        }
+    } else {
         stop_task(engine, &container, &options).await?;
-    } else if engine.act(&container.task.id, What::Stop(options)).await?.message == EXITED {
-        return Ok(reply::empty(StatusCode::NOT_MODIFIED));
     }
     events.finish_stop().await;
     Ok(reply::empty(StatusCode::NO_CONTENT))
@@ -148,7 +163,8 @@ pub(super) async fn restart(engine: &Arc<Engine>, call: &Call, name: &str) -> Re
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Returns how a container is to be stopped. The time limit is in seconds, and -1 means that there is none.
+/// Returns how a container is to be stopped. The signal 0 stands for the container's stop signal. The
+/// client's timeout `t` is in seconds and is converted to milliseconds; a negative value means no limit.
 fn parse_stop_options(call: &Call) -> Result<StopContainer, ApiError> {
     let signal = call.param("signal").map(parse_signal).transpose()?.unwrap_or(0);
     let timeout = call.number::<i64>("t")?.map(|seconds| seconds.saturating_mul(1000));
@@ -170,6 +186,8 @@ async fn stop_task(engine: &Engine, container: &Container, options: &StopContain
     let signal = if options.signal == 0 { signal::TERM } else { options.signal };
     let request = Kill { signal, stop: Some(options.clone()) };
     let ended = engine.act(&container.task.id, What::Kill(request)).await?;
+    // The node has completed the stop, so only the cluster's state has to catch up. An older agent ignores
+    // `stop`, and replies without this message.
     if ended.message == EXITED {
         return wait_for_exit(engine, container).await;
     }
@@ -198,6 +216,7 @@ async fn finish_stop_for_old_agent(
     wait_for_exit(engine, container).await
 }
 
+/// Waits until the cluster shows that the container no longer runs.
 async fn wait_for_exit(engine: &Engine, container: &Container) -> Result<(), ApiError> {
     wait::wait_for_state(engine, container.task_id(), |now| !now.is_running()).await
 }
@@ -213,7 +232,8 @@ pub(super) async fn kill(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     }
     engine.events.publish_signal(&container, signal);
     if signal == signal::KILL && container.is_standalone() {
-        // As in Docker, the container has exited when the client gets the response.
+        // As in Docker, the container must have exited when the client gets the response. So this is sent as
+        // a stop, to which the node replies only after the exit.
         let stop = StopContainer { signal, ..StopContainer::default() };
         engine.act(&container.task.id, What::Stop(stop)).await?;
     } else {
@@ -231,12 +251,13 @@ pub(super) async fn set_paused(engine: &Arc<Engine>, name: &str, paused: bool) -
     engine.act(&container.task.id, What::Pause(Pause { paused })).await?;
     let is_shown = |now: &Container| now.task.paused == paused || !now.is_running();
     let shown = wait::wait_for_state(engine, container.task_id(), is_shown);
-    // Without an answer of the controllers, the container is paused all the same.
+    // The node has already paused or resumed the container, so the request succeeds even if the controllers
+    // do not confirm it in time.
     let _ = tokio::time::timeout(PAUSE_TIMEOUT, shown).await;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Returns why a container in this state cannot be paused, or resumed.
+/// Returns why a container in this state cannot be paused (`paused` is true) or resumed (`paused` is false).
 fn pause_problem(status: Status, paused: bool) -> Option<&'static str> {
     match (status, paused) {
         (Status::Running, true) | (Status::Paused, false) => None,

@@ -1,4 +1,12 @@
 //! `POST /containers/create`: creates a container without starting it.
+//!
+//! 1. The settings of the image fill in what the request leaves open. The result is the `Definition`.
+//! 2. The networks and containers that the request names are looked up.
+//! 3. `spec::convert_request` converts the definition to a task template.
+//! 4. Missing volumes are created, and then the container.
+//!
+//! At a node's socket, the container is created on that node. At the cluster's endpoint (`Scope::Cluster`),
+//! the scheduler chooses the node.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -30,6 +38,8 @@ use crate::{
 pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let name = call.param("name").map(check_name).transpose()?.unwrap_or_default().to_owned();
     let body = call.read_json().await?.ok_or_else(|| ApiError::invalid("the request has no body"))?;
+    // The fields of `Config` are on the top level of the body, beside `HostConfig` and `NetworkingConfig`. So
+    // the body is parsed twice.
     let mut config: Config = json::parse(&body)?;
     let request: CreateRequest = json::parse(&body)?;
     reject_if(config.image.is_empty(), "no image specified: set Image")?;
@@ -44,15 +54,16 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     add_image_settings(&mut config, defaults);
     let created = create_from_image(engine, name, config, request, image).await;
     let (container, warnings) = created.map_err(|error| match error.status {
-        // Clients would answer a 404 by pulling the image, although a network or another container is
-        // missing.
+        // What is missing here is a network or another container. Clients would take a 404 for a missing
+        // image and pull it, so they get a 400.
         StatusCode::NOT_FOUND => ApiError::invalid(error.message),
         _ => error,
     })?;
     reply::json(StatusCode::CREATED, &json!({ "Id": container.id(), "Warnings": warnings }))
 }
 
-/// Creates a container. Returns it with warnings for the user. `config` has the settings of the image, too.
+/// Creates a container, and returns it with warnings for the user. `config` already includes the settings of
+/// the image.
 async fn create_from_image(
     engine: &Arc<Engine>,
     name: String,
@@ -68,21 +79,25 @@ async fn create_from_image(
         image_id: image.id,
     };
     node_checks::check_cpus(engine, &definition.host_config).await?;
-    let discarded =
+    // Remove the settings that the node's kernel does not support. At the cluster's endpoint, no node is
+    // chosen yet, so this does nothing.
+    let kernel_warnings =
         node_checks::discard_unsupported(engine, engine.node(), &mut definition.host_config).await;
     let references = find_references(engine, &mut definition).await?;
     let mut converted = spec::convert_request(&definition, image.reference, &references)?;
-    converted.warnings.extend(discarded);
+    converted.warnings.extend(kernel_warnings);
     if let Some(container) = &converted.template.container {
         node_checks::check_files(engine, container).await?;
     }
+    // The scheduler must choose a node that can run the image.
     if let (Scope::Cluster, Some(placement)) = (&engine.scope, &mut converted.template.placement) {
         placement.platforms.extend(platform);
     }
     let (container, mut warnings) =
         create_container(engine, name, converted, definition.host_config.auto_remove).await?;
     if engine.scope == Scope::Cluster {
-        // The node is known only now. It ignores these settings by itself.
+        // The node is known only now, when the settings are already stored. The node skips the unsupported
+        // settings itself, so this call only collects the warnings.
         let node = &container.task.node_id;
         warnings.extend(node_checks::discard_unsupported(engine, node, &mut definition.host_config).await);
     }
@@ -105,19 +120,20 @@ pub(super) fn check_name(name: &str) -> Result<&str, ApiError> {
     )))
 }
 
-/// Rejects an image of another platform. Clients pull the image if they get this error.
+/// Rejects an image of another platform than the client wants. The error is a 404, so that clients pull the
+/// right image. An image without a platform is accepted.
 fn check_platform(name: &str, image: &ImageDetails, wanted: Option<&str>) -> Result<(), ApiError> {
+    let Some(wanted) = wanted else { return Ok(()) };
     let platform = image.platform.as_str();
-    let is_same = |wanted: &str| {
-        let wanted = normalize_platform(wanted);
-        platform == wanted || platform.starts_with(&format!("{wanted}/"))
-    };
-    match wanted.filter(|wanted| !platform.is_empty() && !is_same(wanted)) {
-        None => Ok(()),
-        Some(wanted) => Err(ApiError::not_found(format!(
-            "No such image: {name}: its platform is {platform}, and the request has the platform {wanted}"
-        ))),
+    let normalized = normalize_platform(wanted);
+    // A less specific request matches: `linux` and `linux/arm` both accept `linux/arm/v7`.
+    let matches = platform == normalized || platform.starts_with(&format!("{normalized}/"));
+    if platform.is_empty() || matches {
+        return Ok(());
     }
+    Err(ApiError::not_found(format!(
+        "No such image: {name}: its platform is {platform}, and the request has the platform {wanted}"
+    )))
 }
 
 /// Returns a client's platform in the form that images have: `linux/x86_64` is `linux/amd64`, and
@@ -126,6 +142,7 @@ fn normalize_platform(text: &str) -> String {
     let text = text.to_ascii_lowercase();
     let mut parts = text.split('/');
     let first = parts.next().unwrap_or_default();
+    // A single word is either the operating system `linux` or an architecture.
     let (os, architecture) = match parts.next() {
         Some(architecture) => (first, architecture),
         None if first == "linux" => return text,
@@ -167,6 +184,29 @@ async fn find_references<'a>(
     engine: &'a Arc<Engine>,
     definition: &mut Definition,
 ) -> Result<References<'a>, ApiError> {
+    let mut containers = find_referenced_containers(engine, definition).await?;
+    let HostConfig { network_mode, ipc_mode, pid_mode, .. } = &mut definition.host_config;
+    for mode in [network_mode, ipc_mode, pid_mode] {
+        let owner = spec::parse_namespace_owner(mode).and_then(|name| containers.get(name)).cloned();
+        if let Some(owner) = owner {
+            *mode = format!("container:{}", owner.id());
+            // The conversion looks the container up by the text in the mode, which is now its id.
+            containers.insert(owner.id(), owner);
+        }
+    }
+    let mut network_names = BTreeMap::new();
+    for name in spec::requested_networks(definition) {
+        network_names.insert(name.to_owned(), networks::find(engine, name).await?.name);
+    }
+    Ok(References { scope: &engine.scope, socket: &engine.socket, networks: network_names, containers })
+}
+
+/// Looks up the containers whose namespaces (`container:NAME`), volumes (`--volumes-from`) or addresses
+/// (`--link`) a request uses. The keys are the names or ids as the request has them.
+async fn find_referenced_containers(
+    engine: &Engine,
+    definition: &Definition,
+) -> Result<BTreeMap<String, Container>, ApiError> {
     let host = &definition.host_config;
     let modes = [&host.network_mode, &host.ipc_mode, &host.pid_mode];
     let mut names: Vec<String> =
@@ -180,23 +220,11 @@ async fn find_references<'a>(
             entry.insert(container);
         }
     }
-    let HostConfig { network_mode, ipc_mode, pid_mode, .. } = &mut definition.host_config;
-    for mode in [network_mode, ipc_mode, pid_mode] {
-        let owner = spec::parse_namespace_owner(mode).and_then(|name| containers.get(name)).cloned();
-        if let Some(owner) = owner {
-            *mode = format!("container:{}", owner.id());
-            // From now on, the container is looked up by its id.
-            containers.insert(owner.id(), owner);
-        }
-    }
-    let mut found = BTreeMap::new();
-    for name in spec::requested_networks(definition) {
-        found.insert(name.to_owned(), networks::find(engine, name).await?.name);
-    }
-    Ok(References { scope: &engine.scope, socket: &engine.socket, networks: found, containers })
+    Ok(containers)
 }
 
-/// Creates the container and its volumes. Returns it with warnings for the user.
+/// Creates the container and its volumes. Returns the container with warnings for the user. If the creation
+/// fails, the anonymous volumes are removed again.
 async fn create_container(
     engine: &Engine,
     name: String,
@@ -208,7 +236,9 @@ async fn create_container(
         && let Some(container) = &converted.template.container
         && let Some(stack) = find_labelled_stack(&container.labels)
     {
-        converted.volumes.values_mut().for_each(|volume| volumes::put_into_stack(volume, stack));
+        for volume in converted.volumes.values_mut() {
+            volumes::put_into_stack(volume, stack);
+        }
     }
     match volumes::create_missing(engine, &converted.volumes).await {
         Ok(warnings) => converted.warnings.extend(warnings),
@@ -217,8 +247,8 @@ async fn create_container(
             return Err(error);
         }
     }
-    // The container must run on the same node as the containers `beside`, and should run near containers with
-    // the label `near`.
+    // `beside` names the containers whose node this container must share. `near` is a label: a node with
+    // containers that have this label is preferred.
     let request = CreateContainerRequest {
         request_id: ids::request_id(),
         name: name.clone(),

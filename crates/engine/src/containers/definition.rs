@@ -45,16 +45,16 @@ impl Definition {
         parts.insert("config".to_owned(), without_defaults(&self.config)?);
         parts.insert("host".to_owned(), without_defaults(&self.host_config)?);
         parts.insert("image".to_owned(), Value::from(self.image_id.as_str()));
-        let encoded = |(name, endpoint): (&String, &Endpoint)| {
-            without_defaults(endpoint).map(|endpoint| (name.clone(), endpoint))
-        };
-        let networks = self.networks.iter().map(encoded);
-        parts.insert("networks".to_owned(), Value::Object(networks.collect::<Result<_, ApiError>>()?));
+        let mut networks = Map::new();
+        for (name, endpoint) in &self.networks {
+            networks.insert(name.clone(), without_defaults(endpoint)?);
+        }
+        parts.insert("networks".to_owned(), Value::Object(networks));
         Ok(Value::Object(parts).to_string().into_bytes())
     }
 
-    /// Decodes a stored definition. Returns `None` for an empty text, which containers of `wharf run` and
-    /// lists of the cluster's services have.
+    /// Decodes a stored definition. Returns `None` if the text is invalid or empty. It is empty for
+    /// containers of `wharf run`, and in lists of the cluster's services.
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
@@ -119,42 +119,29 @@ fn without_defaults<T: Default + Serialize + DeserializeOwned>(settings: &T) -> 
 /// Adds the settings of the image to the settings of the request, as Docker does: the request has priority,
 /// and lists of variables, ports, volumes and labels are combined.
 pub(crate) fn add_image_settings(config: &mut Config, image: Config) {
-    let add_text = |text: &mut String, default: String| {
+    let fill_if_empty = |text: &mut String, image_text: String| {
         if text.is_empty() {
-            *text = default;
+            *text = image_text;
         }
     };
-    add_text(&mut config.user, image.user);
-    add_text(&mut config.working_dir, image.working_dir);
-    add_text(&mut config.stop_signal, image.stop_signal);
-    for (keys, default) in
+    fill_if_empty(&mut config.user, image.user);
+    fill_if_empty(&mut config.working_dir, image.working_dir);
+    fill_if_empty(&mut config.stop_signal, image.stop_signal);
+    // Ports and volumes are sets, so the result is their union.
+    for (set, image_set) in
         [(&mut config.exposed_ports, image.exposed_ports), (&mut config.volumes, image.volumes)]
     {
-        if let Some(default) = default.filter(|default| !default.is_empty()) {
-            keys.get_or_insert_default().extend(default);
+        if let Some(image_set) = image_set
+            && !image_set.is_empty()
+        {
+            set.get_or_insert_default().extend(image_set);
         }
     }
-    let env = config.env.get_or_insert_default();
-    let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-    let names: Vec<String> = env.iter().map(|variable| name(variable)).collect();
-    env.extend(image.env.into_iter().flatten().filter(|variable| !names.contains(&name(variable))));
+    add_image_environment(config.env.get_or_insert_default(), image.env.unwrap_or_default());
     for (key, value) in image.labels {
         config.labels.entry(key).or_insert(value);
     }
-    // A different program does not get the arguments of the image's program. As in Docker, an empty list
-    // removes the image's entrypoint, but keeps its command.
-    if config.entrypoint.as_ref().is_none_or(Vec::is_empty) {
-        if config.cmd.as_ref().is_none_or(Vec::is_empty) {
-            config.cmd = image.cmd;
-        }
-        if config.entrypoint.is_none() {
-            config.entrypoint = image.entrypoint;
-        }
-    }
-    // Clients send an empty word to remove the image's entrypoint and command.
-    if config.entrypoint.as_ref().is_some_and(|words| words.iter().all(String::is_empty)) {
-        config.entrypoint = None;
-    }
+    add_image_command(config, image.entrypoint, image.cmd);
     config.healthcheck = match (config.healthcheck.take(), image.healthcheck) {
         (Some(check), Some(default)) => Some(add_image_healthcheck(check, default)),
         (check, default) => check.or(default),
@@ -164,6 +151,38 @@ pub(crate) fn add_image_settings(config: &mut Config, image: Config) {
     }
 }
 
+/// Appends the variables (`NAME=VALUE`) of the image that the request does not set.
+fn add_image_environment(env: &mut Vec<String>, image_env: Vec<String>) {
+    let name_of = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
+    let requested_names: Vec<String> = env.iter().map(|variable| name_of(variable)).collect();
+    env.extend(image_env.into_iter().filter(|variable| !requested_names.contains(&name_of(variable))));
+}
+
+/// Takes the entrypoint and command from the image as Docker does. This depends on the request's entrypoint:
+///
+/// * Absent: the image's entrypoint is used, and also its command unless the request has one.
+/// * An empty list: there is no entrypoint. The image's command is used unless the request has one.
+/// * `[""]`: there is no entrypoint, and the image's command is not used.
+/// * A program: the image's command is not used, because it has the arguments for another program.
+fn add_image_command(
+    config: &mut Config,
+    image_entrypoint: Option<Vec<String>>,
+    image_cmd: Option<Vec<String>>,
+) {
+    if config.entrypoint.as_ref().is_none_or(Vec::is_empty) {
+        if config.cmd.as_ref().is_none_or(Vec::is_empty) {
+            config.cmd = image_cmd;
+        }
+        if config.entrypoint.is_none() {
+            config.entrypoint = image_entrypoint;
+        }
+    }
+    if config.entrypoint.as_ref().is_some_and(|words| words.iter().all(String::is_empty)) {
+        config.entrypoint = None;
+    }
+}
+
+/// Fills the fields that a request's health check leaves empty or 0 with the values of the image's check.
 fn add_image_healthcheck(check: Healthcheck, image: Healthcheck) -> Healthcheck {
     let or_image = |value: i64, default: i64| if value == 0 { default } else { value };
     Healthcheck {

@@ -1,5 +1,12 @@
 //! `GET /containers/{id}/json` (`docker inspect`): everything about a container. Fields without a counterpart
 //! in Wharf are empty, or have the value that Docker usually returns.
+//!
+//! The response has three sources:
+//!
+//! * `Container`: the task and its state, as the controllers know them.
+//! * `Definition`: the settings in Docker's form, as they were stored at the creation.
+//! * `Live`: what only the container's node knows, such as paths and later changes of the settings. It is
+//!   absent if the node cannot be reached.
 
 use std::sync::Arc;
 
@@ -37,11 +44,13 @@ pub(super) async fn inspect(engine: &Arc<Engine>, call: &Call, name: &str) -> Re
         tokio::join!(read_live(engine, &container), networking::read_networks(engine, [&container]));
     let definition = current_definition(&container, live.as_ref());
     let mut details = describe(&container, &definition, live.as_ref(), &networks?, call.version);
-    let volumes = live.and_then(|live| live.paths).map(|paths| paths.volumes).unwrap_or_default();
-    if volumes.is_empty() {
+    let volume_paths = live.and_then(|live| live.paths).map(|paths| paths.volumes).unwrap_or_default();
+    // If the node has not reported the paths of the volumes, they are derived from its data directory.
+    if volume_paths.is_empty() {
         engine.load_mountpoints(list_nodes_with_volumes(std::slice::from_ref(&container))).await;
     }
-    details.insert("Mounts".to_owned(), json!(describe_mounts(&container, &engine.mountpoints, &volumes)));
+    details
+        .insert("Mounts".to_owned(), json!(describe_mounts(&container, &engine.mountpoints, &volume_paths)));
     details.insert("ExecIDs".to_owned(), engine.execs.ids_of(&container.id()));
     if engine.scope == Scope::Cluster {
         let node = json!({ "Name": container.task.node, "ID": container.task.node_id });
@@ -57,30 +66,33 @@ pub(super) async fn inspect(engine: &Arc<Engine>, call: &Call, name: &str) -> Re
 
 /// Reads the properties that only the node knows. Returns `None` if it cannot be reached.
 pub(super) async fn read_live(engine: &Engine, container: &Container) -> Option<Live> {
-    let result: Result<Live, ApiError> = async {
-        let mut session = engine.interact(&container.task.id, What::Inspect(Inspect {})).await?;
-        loop {
-            match session.next_frame().await? {
-                Frame::Live(live) => return Ok(live),
-                Frame::Ended(_) => return Err(ApiError::internal("the node returned no properties")),
-                _ => {}
-            }
+    match request_live(engine, container).await {
+        Ok(live) => Some(live),
+        Err(error) => {
+            tracing::debug!(task = container.task.name, %error, "cannot inspect a container");
+            None
         }
     }
-    .await;
-    result
-        .inspect_err(
-            |error| tracing::debug!(task = container.task.name, %error, "cannot inspect a container"),
-        )
-        .ok()
+}
+
+async fn request_live(engine: &Engine, container: &Container) -> Result<Live, ApiError> {
+    let mut session = engine.interact(&container.task.id, What::Inspect(Inspect {})).await?;
+    loop {
+        match session.next_frame().await? {
+            Frame::Live(live) => return Ok(live),
+            Frame::Ended(_) => return Err(ApiError::internal("the node returned no properties")),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the current settings of a container. `docker update` changes them only on the node; the cluster
 /// keeps the settings from the creation.
 pub(super) fn current_definition(container: &Container, live: Option<&Live>) -> Definition {
-    let changed = live.and_then(|live| live.changed.as_ref()?.lifecycle.as_ref());
-    let changed = changed.and_then(|lifecycle| Definition::decode(&lifecycle.request));
-    changed.or_else(|| container.definition()).unwrap_or_else(|| describe_spec(container.spec()))
+    // `Lifecycle::request` holds an encoded definition.
+    let changed_lifecycle = live.and_then(|live| live.changed.as_ref()?.lifecycle.as_ref());
+    let changed_definition = changed_lifecycle.and_then(|lifecycle| Definition::decode(&lifecycle.request));
+    changed_definition.or_else(|| container.definition()).unwrap_or_else(|| describe_spec(container.spec()))
 }
 
 /// Returns the settings of a container that no client of Docker has created, such as a task of a service.
@@ -111,7 +123,7 @@ fn describe_spec(spec: &v1::ContainerSpec) -> Definition {
     Definition { config, host_config, ..Definition::default() }
 }
 
-/// Returns the response, except for the parts that need other sources.
+/// Returns the response without the mounts, execs, node and sizes, which `inspect` adds.
 fn describe(
     container: &Container,
     definition: &Definition,
@@ -121,21 +133,25 @@ fn describe(
 ) -> Map<String, Value> {
     let id = container.id();
     let mut config = definition.config.clone();
+    // The default host name is the short id, except in the host's network.
     if config.hostname.is_empty() && definition.host_config.network_mode != "host" {
         ids::short(&id).clone_into(&mut config.hostname);
     }
     config.labels = container.labels();
     let command = definition.command_line();
     let mut host_config = add_default_settings(&definition.host_config);
+    // A container that was created at a node's socket names a volume `data`. The cluster's endpoint shows it
+    // as `data@node`.
     use_stored_names(&mut host_config, container);
     host_config.links = describe_links(container, definition);
     if let Some(live) = live.filter(|live| !live.log_driver.is_empty()) {
-        // The node has chosen it if the client has not.
+        // Show the driver that the node really uses. It is the node's default if the client has named none.
         host_config.log_config.driver.clone_from(&live.log_driver);
     }
     let paths = live.and_then(|live| live.paths.clone()).unwrap_or_default();
-    let image_id = live.map_or("", |live| &live.image_id);
-    let image_id = if definition.image_id.is_empty() { image_id } else { &definition.image_id };
+    // Only containers that a client of Docker has created have the image's id in their definition.
+    let live_image_id = live.map_or("", |live| &live.image_id);
+    let image_id = if definition.image_id.is_empty() { live_image_id } else { &definition.image_id };
     let details = json!({
         "Id": id,
         "Created": times::rfc3339(container.task.created),
@@ -166,7 +182,8 @@ fn describe(
 }
 
 /// Returns the links of a container in the default network, as `/DB:/WEB/ALIAS`. Tools such as Watchtower
-/// parse this form. In other networks, a link is only an additional name.
+/// parse this form. Returns `None` for a container in user-defined networks, where a link is only an
+/// additional name.
 fn describe_links(container: &Container, definition: &Definition) -> Option<Vec<String>> {
     let links = definition.host_config.links.as_ref()?;
     if !requested_networks(definition).is_empty() {
@@ -183,6 +200,7 @@ fn describe_state(container: &Container, live: Option<&Live>) -> Value {
     let status = container.status();
     let task = &container.task;
     let error: &str = match &task.container {
+        // Only standalone containers have this state.
         Some(state) => &state.error,
         // If the cluster has stopped the task, the message is not an error.
         None if status == Status::Exited && task.state() != Some(TaskState::Shutdown) => &task.message,
@@ -245,12 +263,14 @@ fn add_default_settings(host: &HostConfig) -> HostConfig {
         host.masked_paths = host.masked_paths.or_else(|| paths(&MASKED_PATHS));
         host.readonly_paths = host.readonly_paths.or_else(|| paths(&READONLY_PATHS));
     }
-    // Clients send 0 processes and a negative swappiness if the user has set no value.
+    // If the user has set no value, clients send a process limit of 0 and a negative swappiness. Both are
+    // shown as null.
     host.pids_limit = host.pids_limit.filter(|limit| *limit != 0);
     host.memory_swappiness = host.memory_swappiness.filter(|swappiness| *swappiness >= 0);
     if host.shm_size == 0 {
         host.shm_size = DEFAULT_SHM_SIZE;
     }
+    // Clients expect exactly a height and a width.
     if host.console_size.len() != 2 {
         host.console_size = vec![0, 0];
     }

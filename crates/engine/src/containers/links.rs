@@ -1,6 +1,10 @@
-//! Links and other settings in networks that users change after the creation of a container:
-//! `docker network connect`, and `docker rm --link`. The node stores them, because the cluster only keeps the
-//! settings from the creation.
+//! Changes the links and network settings of an existing container, for `docker network connect`,
+//! `docker network disconnect` and `docker rm --link`.
+//!
+//! The cluster keeps only the settings from the container's creation, so the container's node stores the
+//! changes. Each function reads the current settings from the node (`Live`), changes them, and sends them
+//! back. A link is stored twice: in the `Definition`, which `docker inspect` shows, and as an entry of
+//! `/etc/hosts`.
 
 use std::sync::Arc;
 
@@ -23,8 +27,9 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Stores the settings of a container in a network that it has joined or, without `endpoint`, left. These are
-/// its links, driver options and MAC address there. The cluster itself stores its aliases and IP addresses.
+/// Stores the settings of a container in a network: its links, driver options and MAC address there.
+/// `endpoint` is `None` if the container has left the network, and the settings are then removed. Aliases and
+/// IP addresses are not handled here, because the cluster stores them.
 pub(crate) async fn change_endpoint(
     engine: &Engine,
     container: &Container,
@@ -34,7 +39,8 @@ pub(crate) async fn change_endpoint(
     let live = inspect::read_live(engine, container).await;
     let mut definition = inspect::current_definition(container, live.as_ref());
     let id = networks::id_of(network);
-    // Remove the previous settings, which may be stored under a name of the network or under its id.
+    // Remove the previous settings. Their key may be the network's name in the cluster (`net@node`), its name
+    // at a node's socket (`net`), or its id.
     let count_before = definition.networks.len();
     definition
         .networks
@@ -44,10 +50,13 @@ pub(crate) async fn change_endpoint(
     if endpoint.is_none() && !had_settings {
         return Ok(());
     }
-    // The id is the key, because a node's Docker socket and the cluster's socket can name a network
-    // differently.
-    definition.networks.extend(endpoint.map(|endpoint| (id, endpoint)));
+    if let Some(endpoint) = endpoint {
+        // The id is the key, because a node's Docker socket and the cluster's socket can name a network
+        // differently.
+        definition.networks.insert(id, endpoint);
+    }
     let mut hosts = current_hosts(container, live.as_ref());
+    // Derive the host names for links in user-defined networks again, from the changed definition.
     replace_named_links(&mut hosts, &definition);
     store(engine, container, &definition, hosts).await
 }
@@ -76,22 +85,30 @@ pub(super) async fn remove(engine: &Arc<Engine>, name: &str, alias: &str) -> Rep
 /// Removes a link and its host names. Returns false if there is none with this name.
 fn remove_link(definition: &mut Definition, hosts: &mut Vec<HostEntry>, alias: &str) -> bool {
     let Some(links) = &mut definition.host_config.links else { return false };
-    let count = links.len();
-    links.retain(|link| parse_link(link).1 != alias);
-    if links.len() == count {
+    let count_before = links.len();
+    links.retain(|link| alias_of(link) != alias);
+    if links.len() == count_before {
         return false;
     }
-    let address = hosts.iter().find(|entry| entry.name == alias).map(|entry| entry.address.clone());
+    let linked_address = hosts.iter().find(|entry| entry.name == alias).map(|entry| entry.address.clone());
     hosts.retain(|entry| entry.name != alias);
-    // The name of the linked container is also a host name, as long as another link leads to it.
-    let has_address = |entry: &HostEntry| Some(&entry.address) == address.as_ref();
-    let aliases: Vec<&str> = links.iter().map(|link| parse_link(link).1).collect();
-    let is_still_linked =
-        hosts.iter().any(|entry| has_address(entry) && aliases.contains(&entry.name.as_str()));
+    // The link `db:sql` has added two host names with the same address: the alias `sql`, and the container's
+    // name `db`. The container's name is removed together with the last link to that container.
+    let is_linked_container = |entry: &HostEntry| Some(&entry.address) == linked_address.as_ref();
+    let remaining_aliases: Vec<&str> = links.iter().map(|link| alias_of(link)).collect();
+    let is_still_linked = hosts
+        .iter()
+        .any(|entry| is_linked_container(entry) && remaining_aliases.contains(&entry.name.as_str()));
     if !is_still_linked {
-        hosts.retain(|entry| !has_address(entry));
+        hosts.retain(|entry| !is_linked_container(entry));
     }
     true
+}
+
+/// Returns the alias of a link: `sql` for `db:sql`.
+fn alias_of(link: &str) -> &str {
+    let (_container, alias) = parse_link(link);
+    alias
 }
 
 /// Returns the additional host names of a container, including links. A link has the address `task:ID` or
@@ -109,10 +126,12 @@ async fn store(
     definition: &Definition,
     hosts: Vec<HostEntry>,
 ) -> Result<(), ApiError> {
-    let own_addresses = definition.networks.values().map(|endpoint| &endpoint.mac_address);
-    // A container has one interface for all networks.
+    // A container has one interface for all networks, so the first MAC address that is set applies.
+    let network_macs = definition.networks.values().map(|endpoint| &endpoint.mac_address);
     let mac_address =
-        own_addresses.chain([&definition.config.mac_address]).find(|address| !address.is_empty());
+        network_macs.chain([&definition.config.mac_address]).find(|address| !address.is_empty());
+    // The encoded definition is part of `Lifecycle`, which also holds the restart policy. So the unchanged
+    // policy is sent again.
     let restart_policy = spec::convert_restart_policy(&definition.host_config)?;
     let request = UpdateContainer {
         lifecycle: Some(Lifecycle { request: definition.encode()?.into(), ..restart_policy }),

@@ -1,4 +1,6 @@
-//! `GET /containers/json`: the list of containers with its filters.
+//! `GET /containers/json` (`docker ps`): the list of containers with its filters.
+//!
+//! `Selection` applies the filters, and `Entry` is one container in the response.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -40,6 +42,7 @@ pub(super) async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let containers = lookup::list(engine).await?;
     let networks = networking::read_networks(engine, &containers).await?;
     let sizes = if call.flag("size") { Some(super::sizes::read_sizes(engine).await?) } else { None };
+    // Learn the data directories of the nodes, from which the paths of volumes are derived.
     engine.load_mountpoints(list_nodes_with_volumes(&containers)).await;
     let now = times::now();
     let selected = selection.select(&containers, &networks)?;
@@ -71,7 +74,7 @@ async fn read_node(engine: &Arc<Engine>, containers: &[&Container]) -> NodeDetai
 }
 
 /// Container in a list, in the form that clients expect. Fields that are `None` are omitted. Lists can be
-/// long, so this is no general JSON value, which would take longer to create and encode.
+/// long, so this is a struct: a `serde_json::Value` would take longer to create and encode.
 #[derive(Serialize, Default)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Entry<'a> {
@@ -111,6 +114,8 @@ struct NetworkSettings {
     networks: JoinedNetworks,
 }
 
+/// Returns the entry of a container with its networks. `node` has the addresses in the default bridge
+/// network, which the controllers do not know.
 fn describe<'a>(
     container: &'a Container,
     networks: &Networks,
@@ -138,7 +143,7 @@ fn describe<'a>(
     }
 }
 
-/// Returns the fields that a container has in every list. `now` is the current time.
+/// Returns the fields that a container has in every list. `now` is the current time in nanoseconds.
 pub(crate) fn summarize<'a>(container: &'a Container, mountpoints: &Mountpoints, now: u64) -> Entry<'a> {
     let summary = container.summary();
     Entry {
@@ -164,7 +169,7 @@ struct Selection<'a> {
     all: bool,
     /// Largest number of containers.
     limit: usize,
-    /// True to select only tasks of services, and false for all other containers.
+    /// Filter `is-task`: true selects only tasks of services, false only the other containers.
     is_task: Option<bool>,
     exit_codes: Vec<i32>,
     /// Ids of the images in the filter `ancestor`.
@@ -194,7 +199,7 @@ impl<'a> Selection<'a> {
         let exit_codes = codes.collect::<Result<_, _>>()?;
         let mut images = Vec::new();
         for name in filters.values("ancestor") {
-            // No container has an image that does not exist.
+            // An image that is not found is no error. It adds no id that could match.
             if let Ok(image) = images::find(engine, name).await {
                 images.push(image.id);
             }
@@ -203,6 +208,7 @@ impl<'a> Selection<'a> {
         let limit: i64 = call.number("limit")?.unwrap_or(-1);
         // As in Docker, 0 and negative numbers mean that there is no limit.
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
+        // With a limit or a filter for the status, stopped containers are listed even without `all`.
         let all = call.flag("all") || limit.is_some() || filters.contains("status");
         Ok(Selection { filters, all, limit: limit.unwrap_or(usize::MAX), is_task, exit_codes, images })
     }
@@ -213,33 +219,39 @@ impl<'a> Selection<'a> {
         containers: &'c [Container],
         networks: &Networks,
     ) -> Result<Vec<&'c Container>, ApiError> {
-        let position = |filter: &str| -> Result<Option<usize>, ApiError> {
-            let Some(name) = self.filters.values(filter).next() else { return Ok(None) };
-            let plain = name.trim_start_matches('/');
-            let found =
-                ids::find(containers, plain, Container::id, |container, name| container.name() == name)?;
-            let found = found.ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))?;
-            Ok(containers.iter().position(|container| container.task.id == found.task.id))
-        };
-        // Containers that are older than `before`, and newer than `since`.
-        let first = position("before")?.map_or(0, |position| position + 1);
-        let last = position("since")?.unwrap_or(containers.len());
-        let includes_all = self.all || self.filters.contains("before") || self.filters.contains("since");
-        let range = containers.get(first..last).unwrap_or_default().iter();
+        // `before` selects older containers, which come later in the list. `since` selects newer containers,
+        // which come earlier.
+        let start = self.find_position("before", containers)?.map_or(0, |position| position + 1);
+        let end = self.find_position("since", containers)?.unwrap_or(containers.len());
+        let includes_stopped = self.all || self.filters.contains("before") || self.filters.contains("since");
+        let range = containers.get(start..end).unwrap_or_default().iter();
         let selected = range.filter(|container| {
-            (includes_all || container.is_running()) && self.matches(container, networks)
+            (includes_stopped || container.is_running()) && self.matches(container, networks)
         });
         Ok(selected.take(self.limit).collect())
     }
 
+    /// Returns the index of the container that the filter `before` or `since` names, or `None` if the request
+    /// does not have this filter.
+    fn find_position(&self, filter: &str, containers: &[Container]) -> Result<Option<usize>, ApiError> {
+        let Some(name) = self.filters.values(filter).next() else { return Ok(None) };
+        let plain = name.trim_start_matches('/');
+        let found = ids::find(containers, plain, Container::id, |container, name| container.name() == name)?;
+        let found = found.ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))?;
+        Ok(containers.iter().position(|container| container.task.id == found.task.id))
+    }
+
+    /// Returns whether a container passes all filters. A filter that the request does not have accepts every
+    /// container.
     fn matches(&self, container: &Container, networks: &Networks) -> bool {
         let filters = self.filters;
         let status = container.status();
         let health = if container.health().is_empty() { "none" } else { container.health() };
+        // Only containers of `docker run` and `wharf run` have a `run_name`.
+        let is_service_task = container.run_name().is_none();
         filters.matches("status", status.name())
-            && filters.matches("health", health)
-            // Only containers of `docker run` and `wharf run` have a run name, and tasks of services do not.
-            && self.is_task.is_none_or(|is_task| is_task == container.run_name().is_none())
+&& filters.matches("health", health)
+&& self.is_task.is_none_or(|wanted| wanted == is_service_task)
             && (self.exit_codes.is_empty()
                 || (status == Status::Exited && self.exit_codes.contains(&container.exit_code())))
             // The following functions compute a property only if the request has a filter for it.
@@ -290,37 +302,40 @@ impl<'a> Selection<'a> {
     }
 
     fn matches_volume(&self, container: &Container) -> bool {
-        // As in Docker, a volume matches by its name, so its path on the node is not needed.
-        !self.filters.contains("volume")
-            || describe_mounts(container, &Mountpoints::default(), &[]).iter().any(|mount| {
-                let mut fields =
-                    ["Name", "Destination", "Source"].iter().filter_map(|field| mount.get(field)?.as_str());
-                fields.any(|value| !value.is_empty() && self.filters.matches("volume", value))
-            })
+        if !self.filters.contains("volume") {
+            return true;
+        }
+        // As in Docker, a volume matches by its name, so its path on the node is not looked up.
+        describe_mounts(container, &Mountpoints::default(), &[]).iter().any(|mount| {
+            let mut fields =
+                ["Name", "Destination", "Source"].iter().filter_map(|field| mount.get(field)?.as_str());
+            fields.any(|value| !value.is_empty() && self.filters.matches("volume", value))
+        })
     }
 
     /// Compares ports with the filters `publish` and `expose`: `80`, `80/udp` or `8000-8080/tcp`.
     fn matches_ports(&self, container: &Container) -> bool {
-        let matches = |filter: &str, number: u64, protocol: &str| {
-            self.filters.values(filter).any(|wanted| {
-                parse_port_filter(wanted).is_some_and(|(ports, wanted_protocol)| {
-                    ports.contains(&number) && protocol == wanted_protocol
-                })
-            })
-        };
-        let matches_filter = |filter: &str, field: &str| {
-            !self.filters.contains(filter)
-                || networking::list_ports(container).iter().any(|port| {
-                    let number = port.get(field).and_then(Value::as_u64);
-                    let protocol = port.get("Type").and_then(Value::as_str).unwrap_or_default();
-                    number.is_some_and(|number| matches(filter, number, protocol))
-                })
-        };
-        matches_filter("publish", "PublicPort") && matches_filter("expose", "PrivatePort")
+        self.matches_port_filter(container, "publish", "PublicPort")
+            && self.matches_port_filter(container, "expose", "PrivatePort")
+    }
+
+    /// Returns whether one of the container's ports is in a range of `filter`. `field` selects the number to
+    /// compare in the JSON of a port.
+    fn matches_port_filter(&self, container: &Container, filter: &str, field: &str) -> bool {
+        if !self.filters.contains(filter) {
+            return true;
+        }
+        networking::list_ports(container).iter().any(|port| {
+            let Some(number) = port.get(field).and_then(Value::as_u64) else { return false };
+            let protocol = port.get("Type").and_then(Value::as_str).unwrap_or_default();
+            let mut wanted = self.filters.values(filter).filter_map(parse_port_filter);
+            wanted.any(|(range, wanted_protocol)| range.contains(&number) && protocol == wanted_protocol)
+        })
     }
 }
 
-/// Parses a value of the filters `publish` and `expose`.
+/// Parses a value of the filters `publish` and `expose` into a range and a protocol: `80` is `(80..=80,
+/// "tcp")`.
 fn parse_port_filter(text: &str) -> Option<(RangeInclusive<u64>, &str)> {
     let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));

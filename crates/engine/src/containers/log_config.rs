@@ -9,7 +9,8 @@ use wharf_proto::v1;
 use super::{container::Container, request::LogConfig};
 use crate::{error::ApiError, local_names::PROJECT_LABEL, swarm::stack_namespace};
 
-/// Container as `docker ps` shows it where it was created. Log drivers label its lines with this.
+/// Properties of a container with which log drivers label its lines. They are the same as `docker ps` shows
+/// at the endpoint where the container was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSource {
     /// Full id.
@@ -32,8 +33,12 @@ impl LogSource {
     #[must_use]
     pub fn new(mut task: v1::Task, spec: v1::ContainerSpec) -> Self {
         let own_labels = spec.labels.clone();
+        // `Container` derives Docker's id, name and labels. Without a service, it reads the spec from
+        // `task.listed`.
         task.listed.get_or_insert_default().spec = Some(spec);
         let container = Container { task, ..Container::default() };
+        // Without Compose's labels, the project and service come from the full name of the service, such as
+        // `shop/web`.
         let full_name = container.task.service.as_str();
         let is_service_task = container.run_name().is_none();
         let stack = if is_service_task { stack_namespace(full_name) } else { None };
@@ -41,20 +46,23 @@ impl LogSource {
             Some((_, service)) if stack.is_some() => Some(service),
             _ => None,
         };
-        let find = |label: &str, default: Option<&str>| {
+        let label_or = |label: &str, default: Option<&str>| {
             own_labels.get(label).map(String::as_str).or(default).map(str::to_owned)
         };
         let mut labels = container.labels();
-        // The cluster's endpoint adds the node to names and projects. Logs have the names that the user
-        // wrote.
-        labels.extend(find(PROJECT_LABEL, None).map(|project| (PROJECT_LABEL.to_owned(), project)));
+        // `Container` can append the node to the project and the name, as in `shop@a1`. Logs have the names
+        // that the user wrote, so the project label is restored here, and `local_name` removes the suffix
+        // from the name.
+        if let Some(project) = own_labels.get(PROJECT_LABEL) {
+            labels.insert(PROJECT_LABEL.to_owned(), project.clone());
+        }
         LogSource {
             id: container.id(),
             name: local_name(&container.name()).to_owned(),
             image: container.image(),
             labels,
-            project: find(PROJECT_LABEL, stack),
-            service: find("com.docker.compose.service", service_in_stack),
+            project: label_or(PROJECT_LABEL, stack),
+            service: label_or("com.docker.compose.service", service_in_stack),
         }
     }
 }

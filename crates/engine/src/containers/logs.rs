@@ -19,7 +19,8 @@ pub(super) async fn logs(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     check_driver(&container)?;
     // Without a terminal, the response contains standard output and standard error as separate streams.
     let multiplexed = !container.spec().terminal.as_ref().is_some_and(|terminal| terminal.tty);
-    // Clients can request attributes of each line (`details`), which only the logs of services have.
+    // Clients can request attributes of each line (`details`). Only the logs of services have such
+    // attributes, so none are added here.
     let log = read_logs(engine, &container.task.id, options, multiplexed, no_details).await?;
     Ok(respond(call, multiplexed, log))
 }
@@ -37,7 +38,7 @@ fn check_driver(container: &Container) -> Result<(), ApiError> {
 fn is_stored_on_node(logging: &LogConfig) -> bool {
     match logging.driver.as_deref() {
         None | Some("json-file" | "local") => true,
-        // This driver also sends the log to a server.
+        // This driver sends the log to a server, and also keeps a file unless `no-file` is set.
         Some("loki") => {
             let no_file = logging.options.get("no-file").map(|value| value.to_ascii_lowercase());
             !matches!(no_file.as_deref(), Some("true" | "t" | "1"))

@@ -22,17 +22,17 @@ pub(crate) async fn list(engine: &Engine) -> Result<Vec<Container>, ApiError> {
     let tasks = engine.get(all_tasks(engine)).await?;
     // A task of a service that waits for a node has no container yet. As in Docker, a container that is being
     // removed no longer appears.
-    let exists = |container: &Container| {
+    let is_listed = |container: &Container| {
         let has_node = !container.task.node_id.is_empty() || container.is_standalone();
         has_node && container.status() != Status::Removing
     };
-    let mut containers: Vec<Container> = create_containers(engine, tasks).filter(exists).collect();
+    let mut containers: Vec<Container> = create_containers(engine, tasks).filter(is_listed).collect();
     containers
         .sort_by_cached_key(|container| std::cmp::Reverse((container.task.created, container.task_id())));
     Ok(containers)
 }
 
-/// Returns containers without their services.
+/// Wraps the tasks of a list as containers. Their services are not read, so all share one empty service.
 fn create_containers(engine: &Engine, tasks: Vec<v1::Task>) -> impl Iterator<Item = Container> {
     let no_service = Arc::default();
     tasks.into_iter().map(move |task| Container::new(&engine.scope, task, Arc::clone(&no_service)))
@@ -49,8 +49,10 @@ pub(crate) async fn find(engine: &Engine, text: &str) -> Result<Container, ApiEr
         return found.filter(|container| container.status() != Status::Removing).ok_or_else(missing);
     }
     let name = text.trim_start_matches('/');
-    let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | SEPARATOR);
-    if name.is_empty() || !name.chars().all(is_name) {
+    // `SEPARATOR` is the `@` in `web@a1`: the container `web` that was created at the socket of the node
+    // `a1`.
+    let is_name_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | SEPARATOR);
+    if name.is_empty() || !name.chars().all(is_name_character) {
         return Err(missing());
     }
     let full_name = format!("{RUN_STACK}/{name}");
@@ -73,9 +75,9 @@ async fn find_by_prefix(engine: &Engine, text: &str) -> Result<Option<TaskId>, A
 /// Returns the container of a task, with all settings, also while it is being removed.
 pub(crate) async fn find_task(engine: &Engine, task: TaskId) -> Result<Option<Container>, ApiError> {
     let tasks = get::<v1::Task>(engine, GetRequest { names: vec![task.to_string()], ..all_of(Kind::Task) });
-    // The cluster creates the service of a container right before its task, so the service usually has the
-    // previous number. With this guess, both are read at the same time. If the guess was wrong, the service
-    // is read afterwards.
+    // Services and tasks take their ids from one counter, and the service of a container is created right
+    // before its task. So the service usually has the previous number. With this guess, both are read at the
+    // same time. If the guess was wrong, the service is read afterwards.
     let likely_service = ServiceId(task.0.saturating_sub(1)).to_string();
     let services = get(engine, GetRequest { names: vec![likely_service], ..all_of(Kind::Service) });
     let (tasks, services) = tokio::try_join!(tasks, services)?;
@@ -93,8 +95,8 @@ async fn find_named(engine: &Engine, name: &str) -> Result<Option<Container>, Ap
     let services = get(engine, GetRequest { names: vec![name.to_owned()], ..all_of(Kind::Service) });
     let tasks = get::<v1::Task>(engine, GetRequest { service: name.to_owned(), ..all_of(Kind::Task) });
     let (services, tasks) = tokio::try_join!(services, tasks)?;
-    // Only one service with this name is not being removed. The request selects its tasks, and such a service
-    // has a single one.
+    // Several services can have this name, but at most one of them is not being removed. The request for
+    // tasks selects that service, which has a single task.
     let Some(task) = tasks.into_iter().next() else { return Ok(None) };
     Ok(join_service(engine, &task, services).filter(|container| container.status() != Status::Removing))
 }
@@ -119,6 +121,7 @@ fn all_tasks(engine: &Engine) -> GetRequest {
     GetRequest { node: engine.node().to_owned(), brief: true, ..all_of(Kind::Task) }
 }
 
+/// Returns a request for objects of one kind. For tasks, `all` includes those that have ended.
 fn all_of(kind: Kind) -> GetRequest {
     GetRequest { kind: kind.into(), all: true, ..GetRequest::default() }
 }
@@ -134,7 +137,7 @@ fn join_service(engine: &Engine, task: &v1::Task, services: Vec<v1::Service>) ->
     Some(Container::new(&engine.scope, task.clone(), Arc::new(service)))
 }
 
-/// Reads objects by name. Returns none if the cluster does not have them.
+/// Reads objects by name. Returns an empty list if the cluster does not have them.
 async fn get<T: FromObject>(engine: &Engine, request: GetRequest) -> Result<Vec<T>, ApiError> {
     match engine.get(request).await {
         // The cluster rejects names that no object can have.

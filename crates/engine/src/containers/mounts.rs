@@ -17,8 +17,10 @@ pub(crate) fn list_nodes_with_volumes(containers: &[Container]) -> BTreeSet<Stri
     containers.iter().filter(has_volume).map(|container| container.task.node_id.clone()).collect()
 }
 
-/// Returns the mounts of a container. `paths` has the directories of its volumes as its node has reported
-/// them, or is empty.
+/// Returns the mounts of a container.
+///
+/// `paths` has the directory of each volume as the node has reported it, at the index of its mount in the
+/// spec. If `paths` is empty, `mountpoints` derives the directories from the node's data directory.
 pub(super) fn describe_mounts(
     container: &Container,
     mountpoints: &Mountpoints,
@@ -26,7 +28,7 @@ pub(super) fn describe_mounts(
 ) -> Vec<Value> {
     let spec = container.spec();
     let mut mounts = Vec::new();
-    for (number, mount) in spec.mounts.iter().enumerate() {
+    for (index, mount) in spec.mounts.iter().enumerate() {
         let mode = if mount.read_only { "ro" } else { "" };
         let common =
             json!({ "Destination": mount.target, "Mode": mode, "RW": !mount.read_only, "Propagation": "" });
@@ -36,16 +38,19 @@ pub(super) fn describe_mounts(
                 json!({ "Type": "bind", "Source": bind.source, "Propagation": propagation })
             }
             Some(Kind::Volume(volume)) => {
-                // The volumes of a container that is removed after its exit have no names in the cluster.
-                let unnamed = || ids::endpoint_id(&container.id(), &number.to_string());
-                let name = volume.name.clone().unwrap_or_else(unnamed);
+                // The anonymous volumes of a container with `--rm` have no names in the cluster. Clients
+                // expect 64 hexadecimal digits, so the hash for endpoint ids makes up a stable name.
+                let generated_name = || ids::endpoint_id(&container.id(), &index.to_string());
+                let name = volume.name.clone().unwrap_or_else(generated_name);
                 let shown_name = container.shown_name(&name);
                 let source = paths
-                    .get(number)
+                    .get(index)
                     .cloned()
                     .unwrap_or_else(|| mountpoints.find(&container.task.node_id, &name));
                 json!({ "Type": "volume", "Name": shown_name, "Source": source, "Driver": "local" })
             }
+            // These two kinds replace bind mounts of paths in a Compose project's directory, so they are
+            // shown as bind mounts.
             Some(Kind::Project(files)) => json!({ "Type": "bind", "Source": files.source }),
             Some(Kind::Directory(directory)) => json!({ "Type": "bind", "Source": directory.source }),
             Some(Kind::Tmpfs(_)) => json!({ "Type": "tmpfs", "Source": "" }),

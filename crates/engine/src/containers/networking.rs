@@ -1,4 +1,8 @@
 //! Networks, addresses and published ports of containers in the forms that clients expect.
+//!
+//! A container is either in networks that the cluster stores, or in one of the predefined networks that every
+//! node has: `bridge`, `host` and `none`. An endpoint, as in Docker, is a container's membership in a
+//! network. The full name of a network that was created at a node's socket includes the node: `net@node`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,12 +62,12 @@ pub(super) struct Details<'a> {
 }
 
 impl<'a> Details<'a> {
-    /// Returns the settings in a network as the client sent them, by the name or the id of the network. A
-    /// client of the node's socket does not write the node in the name.
+    /// Returns the settings in a network as the client sent them. The client may have named the network by
+    /// its full name, by its name without `@node`, or by a prefix of its id.
     fn endpoint(self, name: &str, id: &str) -> Option<&'a Endpoint> {
-        let is_id = |key: &str| key.len() >= ids::SHORT_LENGTH && id.starts_with(key);
+        let is_id_prefix = |key: &str| key.len() >= ids::SHORT_LENGTH && id.starts_with(key);
         let requested = &self.definition.networks;
-        let by_id = || requested.iter().find(|(key, _)| is_id(key)).map(|(_, endpoint)| endpoint);
+        let by_id = || requested.iter().find(|(key, _)| is_id_prefix(key)).map(|(_, endpoint)| endpoint);
         requested.get(name).or_else(|| requested.get(local_name(name))).or_else(by_id)
     }
 
@@ -79,7 +83,7 @@ impl<'a> Details<'a> {
 }
 
 /// Settings and addresses of a container in one of its networks, in the form that clients expect. Lists have
-/// one for each container, so this is no general JSON value, which would take longer to create and encode.
+/// one for each container, so this is a struct: a `serde_json::Value` would take longer to create and encode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct JoinedNetwork {
@@ -124,61 +128,12 @@ pub(super) fn describe_endpoints(
     let mut endpoints = JoinedNetworks::new();
     let joined = network_names(container);
     for name in &joined {
-        let network = networks.get(*name);
-        let settings = container.task.networks.get(*name).or_else(|| container.spec().networks.get(*name));
-        let settings = settings.cloned().unwrap_or_default();
-        let network_id = match network {
-            // As in Docker, a network that was removed while the container was stopped has no id.
-            _ if settings.removed => String::new(),
-            Some(network) => networks::id_of(network),
-            None => networks::id_of_predefined(name),
-        };
-        let address = container.addresses().find(|address| address.network == **name);
-        let address = address.map_or("", |address| &address.address);
-        // Gateway and prefix length are shown only together with an address.
-        let subnet = match network {
-            Some(network) if !address.is_empty() => find_node_subnet(network, &container.task.node_id),
-            _ => None,
-        };
-        // IPv6 addresses are derived from the IPv4 addresses.
-        let has_ipv6 = network.and_then(|network| network.spec.as_ref()).is_some_and(|spec| spec.ipv6);
-        let ipv6_subnet = if has_ipv6 { subnet } else { None };
-        let ipv6_address = if has_ipv6 { address.parse().ok().map(ipv6_of) } else { None };
-        let mut aliases = settings.aliases;
-        // Docker's order is: name, aliases, short id.
-        let mut dns_names = vec![local_name(&container.name()).to_owned(), ids::short(&id).to_owned()];
-        dns_names.splice(1..1, aliases.iter().cloned());
-        // Older clients expect the short id among the aliases.
-        if version < ApiVersion(45) {
-            aliases.push(ids::short(&id).to_owned());
-        }
+        let endpoint = describe_cluster_endpoint(container, &id, name, networks.get(*name), details, version);
         // A node's socket shows `net@node` as `net`. If the container is also in the cluster-wide network
-        // `net`, the full name is kept to tell the two apart.
+        // `net`, which is sorted first, the full name is kept to tell the two apart.
         let short_name = container.shown_name(name);
         let shown_name = if endpoints.contains_key(short_name) { *name } else { short_name };
-        let requested = details.and_then(|details| details.endpoint(name, &network_id));
-        let ipam_config = IpamConfig { ipv4_address: settings.address, ..IpamConfig::default() };
-        let entry = JoinedNetwork {
-            ipam_config: Some(ipam_config).filter(|config| !config.ipv4_address.is_empty()),
-            links: requested.and_then(|endpoint| endpoint.links.clone()),
-            aliases: Some(aliases).filter(|aliases| !aliases.is_empty()),
-            mac_address: details.map_or("", |details| details.mac_address(requested)).to_owned(),
-            driver_opts: requested.and_then(|endpoint| endpoint.driver_opts.clone()),
-            gw_priority: settings.priority,
-            endpoint_id: match address {
-                "" => String::new(),
-                _ => ids::endpoint_id(&id, &network_id),
-            },
-            network_id,
-            gateway: subnet.map(|subnet| subnet.gateway().to_string()).unwrap_or_default(),
-            ip_address: address.to_owned(),
-            ip_prefix_len: subnet.map_or(0, Subnet::prefix),
-            ipv6_gateway: ipv6_subnet.map(|subnet| ipv6_of(subnet.gateway()).to_string()).unwrap_or_default(),
-            global_ipv6_address: ipv6_address.map(|address| address.to_string()).unwrap_or_default(),
-            global_ipv6_prefix_len: ipv6_subnet.map_or(0, |subnet| IPV6_PREFIX_LENGTH + subnet.prefix()),
-            dns_names: Some(dns_names),
-        };
-        endpoints.insert(shown_name.to_owned(), Box::new(entry));
+        endpoints.insert(shown_name.to_owned(), Box::new(endpoint));
     }
     let mode = container.summary().network_mode.as_str();
     if joined.is_empty() && is_predefined(mode) {
@@ -189,7 +144,75 @@ pub(super) fn describe_endpoints(
     endpoints
 }
 
-/// Returns the entry of a network that every node has.
+/// Returns the entry for the cluster network with the full name `name`. `network` is `None` if the cluster's
+/// list of networks does not have it.
+fn describe_cluster_endpoint(
+    container: &Container,
+    container_id: &str,
+    name: &str,
+    network: Option<&v1::Network>,
+    details: Option<Details<'_>>,
+    version: ApiVersion,
+) -> JoinedNetwork {
+    let settings = container.task.networks.get(name).or_else(|| container.spec().networks.get(name));
+    let settings = settings.cloned().unwrap_or_default();
+    let network_id = match network {
+        // As in Docker, a network that was removed while the container was stopped has no id.
+        _ if settings.removed => String::new(),
+        Some(network) => networks::id_of(network),
+        // Clients expect an id, so one is derived from the name alone.
+        None => networks::id_of_predefined(name),
+    };
+
+    let assigned = container.addresses().find(|assigned| assigned.network == name);
+    let address = assigned.map_or("", |assigned| &assigned.address);
+    // Gateway and prefix length are shown only together with an address.
+    let subnet = match network {
+        Some(network) if !address.is_empty() => find_node_subnet(network, &container.task.node_id),
+        _ => None,
+    };
+    // An IPv6 address consists of a fixed prefix of `IPV6_PREFIX_LENGTH` bits and the IPv4 address.
+    let has_ipv6 = network.and_then(|network| network.spec.as_ref()).is_some_and(|spec| spec.ipv6);
+    let ipv6_subnet = if has_ipv6 { subnet } else { None };
+    let ipv6_address = if has_ipv6 { address.parse().ok().map(ipv6_of) } else { None };
+
+    let short_id = ids::short(container_id);
+    let mut aliases = settings.aliases;
+    let mut dns_names = vec![local_name(&container.name()).to_owned()];
+    dns_names.extend(aliases.iter().cloned());
+    dns_names.push(short_id.to_owned());
+    // Clients before API version 1.45 expect the short id among the aliases.
+    if version < ApiVersion(45) {
+        aliases.push(short_id.to_owned());
+    }
+
+    let requested = details.and_then(|details| details.endpoint(name, &network_id));
+    // `settings.address` is the address that the user has chosen, if any.
+    let ipam_config = IpamConfig { ipv4_address: settings.address, ..IpamConfig::default() };
+    JoinedNetwork {
+        ipam_config: Some(ipam_config).filter(|config| !config.ipv4_address.is_empty()),
+        links: requested.and_then(|endpoint| endpoint.links.clone()),
+        aliases: Some(aliases).filter(|aliases| !aliases.is_empty()),
+        mac_address: details.map_or("", |details| details.mac_address(requested)).to_owned(),
+        driver_opts: requested.and_then(|endpoint| endpoint.driver_opts.clone()),
+        gw_priority: settings.priority,
+        endpoint_id: match address {
+            "" => String::new(),
+            _ => ids::endpoint_id(container_id, &network_id),
+        },
+        network_id,
+        gateway: subnet.map(|subnet| subnet.gateway().to_string()).unwrap_or_default(),
+        ip_address: address.to_owned(),
+        ip_prefix_len: subnet.map_or(0, Subnet::prefix),
+        ipv6_gateway: ipv6_subnet.map(|subnet| ipv6_of(subnet.gateway()).to_string()).unwrap_or_default(),
+        global_ipv6_address: ipv6_address.map(|address| address.to_string()).unwrap_or_default(),
+        global_ipv6_prefix_len: ipv6_subnet.map_or(0, |subnet| IPV6_PREFIX_LENGTH + subnet.prefix()),
+        dns_names: Some(dns_names),
+    }
+}
+
+/// Returns the entry of a predefined network. Only the node knows the addresses there, so they are empty
+/// without `details`.
 fn describe_predefined_endpoint(
     name: &str,
     container: &str,
@@ -199,14 +222,13 @@ fn describe_predefined_endpoint(
     let network_id = networks::id_of_predefined(name);
     let live = details.and_then(|details| details.live);
     let requested = details.and_then(|details| details.endpoint(name, &network_id));
-    let text = |field: fn(&Live) -> &String| live.map(field).cloned().unwrap_or_default();
-    let ip_address = text(|live| &live.address);
+    let ip_address = live.map(|live| live.address.clone()).unwrap_or_default();
     JoinedNetwork {
-        mac_address: text(|live| &live.mac_address),
+        mac_address: live.map(|live| live.mac_address.clone()).unwrap_or_default(),
         driver_opts: requested.and_then(|endpoint| endpoint.driver_opts.clone()),
         endpoint_id: if is_running { ids::endpoint_id(container, &network_id) } else { String::new() },
         network_id,
-        gateway: text(|live| &live.gateway),
+        gateway: live.map(|live| live.gateway.clone()).unwrap_or_default(),
         ip_prefix_len: if ip_address.is_empty() { 0 } else { BRIDGE_PREFIX },
         ip_address,
         ..JoinedNetwork::default()
@@ -216,18 +238,21 @@ fn describe_predefined_endpoint(
 /// Prefix length of the subnets from which nodes choose the subnet of their bridge.
 pub(super) const BRIDGE_PREFIX: u8 = 20;
 
+/// Returns the part of a network's address range that belongs to a node.
 fn find_node_subnet(network: &v1::Network, node: &str) -> Option<Subnet> {
     network.parts.iter().find(|part| part.node_id == node)?.subnet.parse().ok()
 }
 
-/// Returns the published ports of a running container. Its node reports the ports that only this node
-/// publishes. Ports with the mode `ingress` are published on every node, with numbers that the cluster has
-/// chosen at the creation.
+/// Returns the published ports of a running container. There are two kinds:
+///
+/// * Ports that only its node publishes. The node reports them in the task.
+/// * Ports with the mode `ingress`, which every node publishes. The cluster chose their numbers when the
+///   container was created, and stored them in the spec.
 fn published_ports(container: &Container) -> Vec<v1::PublishedPort> {
     let on_every_node = container.spec().ports.iter().filter_map(|port| {
         // As in a swarm, such ports of a service are shown for the service, and not for its containers.
-        let is_published = container.is_standalone() && port.mode == PortMode::Ingress.keyword();
-        if !is_published {
+        let is_shown = container.is_standalone() && port.mode == PortMode::Ingress.keyword();
+        if !is_shown {
             return None;
         }
         let published = port.published?;

@@ -1,6 +1,9 @@
-//! Checks of settings that need the node of the container: files that have to exist there, and its number of
-//! CPUs. Clients get the reason before the container is created, as from Docker. In a cluster, the node is
-//! chosen later, and reports the reason.
+//! Checks of settings that depend on the container's node: files that have to exist there, its number of
+//! CPUs, and the features of its kernel.
+//!
+//! At a node's socket, the checks run before the container is created, as in Docker. At the cluster's
+//! endpoint, the node is not chosen yet, so files and CPUs are not checked here, and the node reports the
+//! problem later.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +16,8 @@ use crate::{
     system,
 };
 
-const NANO: i64 = 1_000_000_000;
+/// One CPU in the unit of `NanoCpus`.
+const ONE_CPU: i64 = 1_000_000_000;
 
 /// Rejects more CPUs than the node has.
 pub(super) async fn check_cpus(engine: &Engine, host: &HostConfig) -> Result<(), ApiError> {
@@ -33,10 +37,10 @@ pub(super) async fn check_cpus(engine: &Engine, host: &HostConfig) -> Result<(),
 
 fn check_cpu_range(requested: i64, capacity: u64) -> Result<(), ApiError> {
     let capacity = i64::try_from(capacity).unwrap_or(i64::MAX);
-    if (NANO / 100..=capacity).contains(&requested) {
+    if (ONE_CPU / 100..=capacity).contains(&requested) {
         return Ok(());
     }
-    let count = capacity / NANO;
+    let count = capacity / ONE_CPU;
     Err(ApiError::invalid(format!(
         "Range of CPUs is from 0.01 to {count}.00, as there are only {count} CPUs available"
     )))
@@ -54,32 +58,36 @@ pub(super) async fn discard_unsupported(engine: &Engine, node: &str, host: &mut 
     if node.is_empty() || discard_ignored(&supports_nothing, &mut host.clone()).is_empty() {
         return Vec::new();
     }
-    // A node that does not answer ignores the settings when it starts the container.
+    // If the node does not answer, nothing is removed. The node then skips the unsupported settings when it
+    // starts the container.
     let details = system::describe_node(engine, node).await.unwrap_or_default();
     discard_ignored(&details, host).into_iter().map(str::to_owned).collect()
 }
 
+/// Resets the settings that `node` would ignore, and returns a warning for each.
 fn discard_ignored(node: &NodeDetails, host: &mut HostConfig) -> Vec<&'static str> {
     let mut warnings = Vec::new();
-    if node.ignores_io_weight && std::mem::take(&mut host.blkio_weight) != 0 {
+    if node.ignores_io_weight && host.blkio_weight != 0 {
+        host.blkio_weight = 0;
         warnings.push(
             "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.",
         );
     }
     if node.ignores_io_device_weights
-        && host.blkio_weight_device.take_if(|weights| !weights.is_empty()).is_some()
+        && host.blkio_weight_device.as_ref().is_some_and(|weights| !weights.is_empty())
     {
+        host.blkio_weight_device = None;
         warnings.push(
             "Your kernel does not support Block I/O weight_device or the cgroup is not mounted. Weight-device discarded.",
         );
     }
-    // -1 means the kernel's default.
-    if node.ignores_memory_tuning
-        && host.memory_swappiness.take_if(|value| (0..=100).contains(value)).is_some()
-    {
+    // A swappiness of -1 means the kernel's default, so it needs no warning.
+    if node.ignores_memory_tuning && matches!(host.memory_swappiness, Some(0..=100)) {
+        host.memory_swappiness = None;
         warnings.push("Your kernel does not support memory swappiness: it needs cgroup v1. Memory swappiness discarded.");
     }
-    if node.ignores_memory_tuning && host.oom_kill_disable.take_if(|disable| *disable).is_some() {
+    if node.ignores_memory_tuning && host.oom_kill_disable == Some(true) {
+        host.oom_kill_disable = None;
         warnings.push(
             "Your kernel does not support OomKillDisable: it needs cgroup v1. OomKillDisable discarded.",
         );
@@ -87,8 +95,8 @@ fn discard_ignored(node: &NodeDetails, host: &mut HostConfig) -> Vec<&'static st
     warnings
 }
 
-/// Rejects mounts and devices that do not exist on the node. The engine runs in the node's agent, so it can
-/// look there.
+/// Rejects mounts and devices that do not exist on the node. A node's socket is served by its agent, so this
+/// process can look at the node's files.
 pub(super) async fn check_files(engine: &Engine, spec: &v1::ContainerSpec) -> Result<(), ApiError> {
     if engine.scope == Scope::Cluster {
         return Ok(());
@@ -108,7 +116,8 @@ fn list_required_files(spec: &v1::ContainerSpec, socket: &str) -> Vec<(PathBuf, 
     let mut files = Vec::new();
     let mut require = |path: &str, message: String| files.push((Path::new(path).to_owned(), message));
     for mount in &spec.mounts {
-        // The node creates the socket itself.
+        // The node creates two kinds of sources itself: those with `create_host_path`, and the socket that
+        // replaces Docker's socket.
         if let Some(mount::Kind::Bind(bind)) = &mount.kind
             && !bind.create_host_path
             && bind.source != socket
@@ -142,9 +151,12 @@ mod tests {
     #[test]
     fn no_more_cpus_than_those_of_the_node_are_accepted() {
         let capacity = 2_000_000_000;
-        assert!(check_cpu_range(2 * NANO, capacity).is_ok() && check_cpu_range(NANO / 100, capacity).is_ok());
-        assert!(check_cpu_range(NANO / 1000, capacity).is_err());
-        let error = check_cpu_range(3 * NANO, capacity).unwrap_err().message;
+        assert!(
+            check_cpu_range(2 * ONE_CPU, capacity).is_ok()
+                && check_cpu_range(ONE_CPU / 100, capacity).is_ok()
+        );
+        assert!(check_cpu_range(ONE_CPU / 1000, capacity).is_err());
+        let error = check_cpu_range(3 * ONE_CPU, capacity).unwrap_err().message;
         assert_eq!(error, "Range of CPUs is from 0.01 to 2.00, as there are only 2 CPUs available");
     }
 

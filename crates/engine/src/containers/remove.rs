@@ -1,4 +1,8 @@
-//! Removes containers.
+//! `docker rm` and `docker container prune`.
+//!
+//! A container of `docker run` or `wharf run` is stored as a service with a single task. Removing the
+//! container means removing that service; its node then deletes the container's files. The tasks of ordinary
+//! services cannot be removed here, because the cluster would replace them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,15 +28,19 @@ use crate::{
 /// Longest wait until the node has deleted a container, so that its networks and volumes can be removed next.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// `DELETE /containers/{name}`. A running container is removed only with `force`, and is killed first. With
+/// `v`, its anonymous volumes are removed as well.
 pub(super) async fn remove(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
-    // The path of a link also contains the name of the container: `web/db`.
+    // `docker rm --link web/db` has a path with two parts, which `links::remove` handles. A path with one
+    // part is the container's own name, which Docker calls its default link.
     if call.flag("link") {
         return Err(ApiError::conflict("Conflict, cannot remove the default link name of the container"));
     }
     let container = lookup::find(engine, name).await?;
-    // A container of a service cannot be removed, because the cluster would replace its task. Only the
-    // containers of `docker run` and `wharf run` have a run name.
-    if container.run_name().is_none() {
+    // Only containers of `docker run` and `wharf run` have a `run_name`. The task of an ordinary service is
+    // not standalone, so `require_standalone` returns the error for it.
+    let is_service_task = container.run_name().is_none();
+    if is_service_task {
         container.require_standalone("remove")?;
     }
     if container.is_running() {
@@ -46,17 +54,21 @@ pub(super) async fn remove(engine: &Arc<Engine>, call: &Call, name: &str) -> Rep
                 container.name()
             )));
         }
-        engine.events.publish_signal(&container, signal::KILL);
-        let killed =
-            engine.act(&container.task.id, What::Kill(Kill { signal: signal::KILL, stop: None })).await;
-        if let Err(error) = killed {
-            // The program may have exited, or its node is down. The removal continues then.
-            tracing::debug!(name, %error, "cannot kill a container before its removal");
-        }
+        kill_before_removal(engine, &container, name).await;
     }
     let volumes = if call.flag("v") { AnonymousVolumes::Remove } else { AnonymousVolumes::Keep };
     remove_container(engine, &container, volumes).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
+}
+
+/// Asks the container's node to send SIGKILL. A failure does not stop the removal: the process may have
+/// exited already, or the node may be down.
+async fn kill_before_removal(engine: &Engine, container: &Container, name: &str) {
+    engine.events.publish_signal(container, signal::KILL);
+    let request = What::Kill(Kill { signal: signal::KILL, stop: None });
+    if let Err(error) = engine.act(&container.task.id, request).await {
+        tracing::debug!(name, %error, "cannot kill a container before its removal");
+    }
 }
 
 /// Treatment of the anonymous volumes of a removed container.
@@ -66,7 +78,7 @@ pub(super) enum AnonymousVolumes {
     Remove,
 }
 
-/// Removes a container, and waits until its node has deleted it.
+/// Removes a container, and waits up to `REMOVAL_TIMEOUT` until its node has deleted it.
 pub(super) async fn remove_container(
     engine: &Engine,
     container: &Container,
@@ -76,7 +88,7 @@ pub(super) async fn remove_container(
     let volumes = anonymous_volumes == AnonymousVolumes::Remove;
     let request = RemoveServiceRequest { request_id: ids::request_id(), service, volumes };
     engine.api().remove_service(request).await?;
-    // The data of a node that is down is deleted when the node returns.
+    // A node that is down deletes the container only when it returns, so there is nothing to wait for.
     if container.task.node_state() != Some(NodeState::Down) {
         let removed = wait::wait_for_removal(engine, container);
         if tokio::time::timeout(REMOVAL_TIMEOUT, removed).await.is_err() {
@@ -86,8 +98,7 @@ pub(super) async fn remove_container(
     Ok(())
 }
 
-/// `POST /containers/prune`: removes all containers that do not run. At a node's socket, containers that were
-/// created at the cluster's endpoint stay.
+/// `POST /containers/prune`: removes the standalone containers that do not run and match the filters.
 pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&["label", "label!", "until"])?;
@@ -96,24 +107,37 @@ pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let is_unused = |container: &Container| {
         // From milliseconds to nanoseconds, like `until`.
         let created = container.task.created.saturating_mul(1_000_000);
-        let is_own = engine.scope == Scope::Cluster || creating_node(&container.task.service).is_some();
-        is_own
+        may_prune(&engine.scope, container)
             && container.is_standalone()
             && !container.is_running()
             && until.is_none_or(|until| created < until)
             && filters.matches_labels(&container.labels())
     };
     let unused: Vec<Container> = lookup::list(engine).await?.into_iter().filter(is_unused).collect();
+    // The sizes have to be read before the containers are gone. They are only for the report, so an error is
+    // ignored.
     let sizes = super::sizes::read_sizes(engine).await.unwrap_or_default();
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
     let removals = unused.iter().map(|container| remove_container(engine, container, AnonymousVolumes::Keep));
     for (container, removed) in unused.iter().zip(futures::future::join_all(removals).await) {
-        // Another client may have removed or started the container meanwhile.
+        // A failed removal is only left out of the report: another client may have removed or started the
+        // container meanwhile.
         if removed.is_ok() {
             reclaimed += sizes.bytes_of(container);
             deleted.push(container.id());
         }
     }
     reply::json(StatusCode::OK, &json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed }))
+}
+
+/// Returns whether an endpoint may prune a container. The cluster's endpoint may prune any container. A
+/// node's socket also lists the containers that were created at the cluster's endpoint and placed on this
+/// node, but it must leave those alone.
+fn may_prune(scope: &Scope, container: &Container) -> bool {
+    match scope {
+        Scope::Cluster => true,
+        // Only a container that was created at a node's socket has that node in its name: `run/web@node`.
+        Scope::Node(_) => creating_node(&container.task.service).is_some(),
+    }
 }

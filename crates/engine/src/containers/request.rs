@@ -328,6 +328,7 @@ pub(crate) struct IpamConfig {
     pub(crate) link_local_ips: Option<Vec<String>>,
 }
 
+// The macro adds the serde attributes, and omits every field that has its default value.
 omit_defaults! {
     pub(crate) struct BindOptions {
         pub(crate) propagation: String,

@@ -16,9 +16,9 @@ pub(super) struct Sizes {
 
 /// Reads the sizes from the nodes.
 pub(super) async fn read_sizes(engine: &Arc<Engine>) -> Result<Sizes, ApiError> {
-    let (node, images) = tokio::try_join!(system::measure_disk_usage(engine), images::list(engine))?;
+    let (usage, images) = tokio::try_join!(system::measure_disk_usage(engine), images::list(engine))?;
     let images = images.into_iter().map(|image| (image.id, image.size)).collect();
-    Ok(Sizes { containers: node.tasks, images })
+    Ok(Sizes { containers: usage.tasks, images })
 }
 
 impl Sizes {
@@ -27,7 +27,7 @@ impl Sizes {
         self.containers.get(&container.task.id).copied().unwrap_or(0)
     }
 
-    /// Returns the bytes of these files and of the container's image.
+    /// Returns the bytes of the files that a container has written, plus the size of its image.
     pub(super) fn total_bytes_of(&self, container: &Container) -> u64 {
         let image = self.images.get(&container.summary().image_id).copied().unwrap_or(0);
         self.bytes_of(container).saturating_add(image)

@@ -1,5 +1,5 @@
-//! Converts the settings of a container to Wharf's spec. The functions are pure: the caller has looked up the
-//! image, networks and other containers.
+//! Converts the settings of a container from Docker's form (`Definition`) to a task template. The functions
+//! are pure: the caller has already looked up the image, networks and other containers (`References`).
 
 mod health;
 mod isolation;
@@ -64,7 +64,8 @@ pub(super) struct ConvertedRequest {
     pub(super) template: TaskTemplate,
     /// Other containers that must be on the same node, by full name of the service.
     pub(super) beside: BTreeSet<String>,
-    /// Label of other containers that should be on the same node, if possible.
+    /// Label (`KEY=VALUE`) of other containers that should be on the same node, if possible. It is empty if
+    /// there is no preference.
     pub(super) near: String,
     /// Volumes that have to exist before the container is created, by name.
     pub(super) volumes: BTreeMap<String, v1::VolumeSpec>,
@@ -73,7 +74,7 @@ pub(super) struct ConvertedRequest {
 }
 
 impl References<'_> {
-    /// Returns another container of the request.
+    /// Returns a container that the request refers to.
     fn container(&self, name: &str) -> Result<&Container, ApiError> {
         self.containers.get(name).ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))
     }
@@ -115,8 +116,8 @@ pub(super) fn convert_request(
         stop_grace_period: convert_stop_timeout(config),
         terminal: Some(convert_terminal(config, host)),
         healthcheck: config.healthcheck.as_ref().map(convert_health_check).transpose()?,
-        // This makes the container a standalone one. Inspect shows `request`, and lists of containers show
-        // `summary`.
+        // A `lifecycle` marks the container as standalone. It also stores the settings in Docker's form:
+        // `request` for `docker inspect`, and `summary` for `docker ps`.
         lifecycle: Some(v1::Lifecycle {
             request: definition.encode()?.into(),
             summary: summary.into(),
@@ -126,6 +127,8 @@ pub(super) fn convert_request(
     };
     set_host_settings(&mut container, host)?;
     converted.warnings.extend(super::log_config::list_warnings(&host.log_config));
+    // Namespaces, volumes and links can tie the container to the node of other containers, so the following
+    // functions add to `converted.beside`.
     isolation::set_isolation(&mut container, host, references, &mut converted.beside)?;
     let mounts = mounts::convert_mounts(definition, references, &mut converted.beside)?;
     container.mounts = mounts.mounts;
@@ -148,7 +151,7 @@ pub(super) fn convert_request(
     Ok(converted)
 }
 
-/// Sets everything that does not depend on other objects.
+/// Converts the fields of `HostConfig` that do not refer to other containers, networks or volumes.
 fn set_host_settings(container: &mut v1::ContainerSpec, host: &HostConfig) -> Result<(), ApiError> {
     let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
     container.init = host.init.unwrap_or(false);
@@ -180,6 +183,7 @@ pub(crate) fn parse_environment(variables: &[String]) -> BTreeMap<String, String
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
+/// Returns the time between the stop signal and SIGKILL in milliseconds.
 fn convert_stop_timeout(config: &Config) -> u64 {
     match config.stop_timeout.map(u64::try_from) {
         None => STOP_TIMEOUT.0,
@@ -226,7 +230,7 @@ pub(super) fn convert_restart_policy(host: &HostConfig) -> Result<v1::Lifecycle,
     Ok(v1::Lifecycle { restart: restart.to_owned(), max_retries, ..v1::Lifecycle::default() })
 }
 
-/// Converts the settings of the log.
+/// Converts the log driver and its options. `max-size` and `max-file` become fields of their own.
 pub(crate) fn convert_log_config(config: &LogConfig) -> Result<v1::LogConfig, ApiError> {
     let driver = config.driver.as_str();
     if !driver.is_empty() && driver.parse::<LogDriver>().is_err() {
@@ -237,7 +241,7 @@ pub(crate) fn convert_log_config(config: &LogConfig) -> Result<v1::LogConfig, Ap
     let mut options = super::log_config::normalise_options(config)?;
     let invalid =
         |name: &str, value: &str| ApiError::invalid(format!("LogConfig: invalid value {value:?} for {name}"));
-    // In Docker, -1 means an unlimited file, which Wharf does not support.
+    // In Docker, -1 means an unlimited file. Wharf does not support that, and uses its default size.
     let max_size = match options.remove("max-size").as_deref() {
         None | Some("-1") => DEFAULT_LOG_SIZE,
         Some(size) => parse_bytes(size).map_err(|_| invalid("max-size", size))?,

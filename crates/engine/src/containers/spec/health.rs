@@ -1,12 +1,13 @@
-//! Converts health checks.
+//! Converts Docker's health checks to Wharf's. Docker has times in nanoseconds, and Wharf in milliseconds.
 
 use wharf_cluster::ids::Millis;
 use wharf_proto::v1;
 
 use crate::{containers::request::Healthcheck, error::ApiError};
 
-/// Docker's default for the interval and the timeout, and for the number of retries.
+/// Docker's default for both the interval and the timeout.
 const DEFAULT_TIME: Millis = Millis::from_secs(30);
+/// Docker's default for the number of retries.
 const DEFAULT_RETRIES: u32 = 3;
 /// Docker's default for the interval during the start period.
 const DEFAULT_START_INTERVAL: Millis = Millis::from_secs(5);

@@ -15,7 +15,7 @@ use crate::{
 
 /// Prefix of a namespace mode that names another container.
 const CONTAINER: &str = "container:";
-/// Kind of a GPU that is requested by its number without a driver, as in Docker.
+/// CDI kind of a GPU that is requested by its id without naming a vendor. As in Docker, it is NVIDIA's.
 const DEFAULT_GPU_KIND: &str = "nvidia.com/gpu";
 /// Capabilities that select parts of a GPU's driver. They are ignored, because nodes provide the whole
 /// driver.
@@ -27,8 +27,11 @@ pub(in crate::containers) fn parse_namespace_owner(mode: &str) -> Option<&str> {
     mode.strip_prefix(CONTAINER)
 }
 
-/// Returns the mode for the namespace of another container. Adds that container's service to `beside`,
-/// because both containers have to be on the same node. Fails if the other container is a task of a service.
+/// Returns the mode with which a spec joins the namespace of the container `owner`: `service:NAME`, because a
+/// container of `docker run` is stored as a service.
+///
+/// Both containers have to be on the same node, so the owner's service is added to `beside`, the set of
+/// services whose node the new container must share. Fails if the owner is a task of an ordinary service.
 pub(super) fn share_namespace(owner: &Container, beside: &mut BTreeSet<String>) -> Result<String, ApiError> {
     let name = owner.run_name().ok_or_else(|| {
         ApiError::invalid(format!("{}: namespaces of a service's tasks cannot be shared", owner.name()))
@@ -92,6 +95,7 @@ fn invalid_mode(field: &str, mode: &str) -> ApiError {
     ApiError::invalid(format!("{field}: invalid mode {mode:?}"))
 }
 
+/// Applies the values of `--security-opt`, such as `seccomp=unconfined`.
 fn set_security(isolation: &mut v1::Isolation, host: &HostConfig) -> Result<(), ApiError> {
     for option in host.security_opt.iter().flatten() {
         let (name, value) = option.split_once(['=', ':']).unwrap_or((option.as_str(), ""));
@@ -99,6 +103,8 @@ fn set_security(isolation: &mut v1::Isolation, host: &HostConfig) -> Result<(), 
         match (name, value) {
             ("no-new-privileges", "" | "true") => isolation.no_new_privileges = Some(true),
             ("no-new-privileges", "false") => isolation.no_new_privileges = Some(false),
+            // `Seccomp` without a profile turns the filter off. No `Seccomp` at all selects the default
+            // profile.
             ("seccomp", "unconfined") => isolation.seccomp = Some(v1::Seccomp { profile: None }),
             ("seccomp", "builtin") => isolation.seccomp = None,
             // Clients send the content of the file.
@@ -121,11 +127,12 @@ fn set_security(isolation: &mut v1::Isolation, host: &HostConfig) -> Result<(), 
 }
 
 fn convert_devices(host: &HostConfig) -> Result<v1::Devices, ApiError> {
-    let or = |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
+    let or_default =
+        |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
     let nodes = host.devices.iter().flatten().map(|device| v1::DeviceNode {
         source: device.path_on_host.clone(),
-        target: or(&device.path_in_container, &device.path_on_host),
-        permissions: or(&device.cgroup_permissions, "rwm"),
+        target: or_default(&device.path_in_container, &device.path_on_host),
+        permissions: or_default(&device.cgroup_permissions, "rwm"),
     });
     let requests = host.device_requests.iter().flatten().map(convert_device_request);
     Ok(v1::Devices {
@@ -135,38 +142,48 @@ fn convert_devices(host: &HostConfig) -> Result<v1::Devices, ApiError> {
     })
 }
 
-/// Converts a request for devices such as GPUs to their names in the Container Device Interface.
-fn convert_device_request(request: &DeviceRequest) -> Result<Vec<v1::DeviceRequest>, ApiError> {
+/// Returns the kind of devices that a request asks for. The result is one of:
+///
+/// * a kind of the Container Device Interface (CDI), such as `nvidia.com/gpu`
+/// * a class without a vendor, such as `gpu`, which stands for the devices of all vendors
+/// * an empty string for the driver `cdi`, whose requests have complete device names
+fn find_device_kind(request: &DeviceRequest) -> Result<&str, ApiError> {
     let mut capabilities = request.capabilities.iter().flatten().flatten().map(String::as_str);
-    let kind = match request.driver.as_str() {
-        "nvidia" => DEFAULT_GPU_KIND,
-        "amd" | "amdgpu" => "amd.com/gpu",
-        "intel" => "intel.com/gpu",
-        "cdi" => "",
-        // The kind `gpu` stands for GPUs of all vendors.
-        "" => capabilities.find(|name| !DRIVER_CAPABILITIES.contains(name)).unwrap_or("gpu"),
-        kind if kind.contains('/') => kind,
-        driver => {
-            return Err(ApiError::invalid(format!(
-                "could not select device driver {driver:?}: use nvidia, amd, intel or cdi"
-            )));
-        }
-    };
+    match request.driver.as_str() {
+        "nvidia" => Ok(DEFAULT_GPU_KIND),
+        "amd" | "amdgpu" => Ok("amd.com/gpu"),
+        "intel" => Ok("intel.com/gpu"),
+        "cdi" => Ok(""),
+        // Without a driver, a capability names the class.
+        "" => Ok(capabilities.find(|name| !DRIVER_CAPABILITIES.contains(name)).unwrap_or("gpu")),
+        kind if kind.contains('/') => Ok(kind),
+        driver => Err(ApiError::invalid(format!(
+            "could not select device driver {driver:?}: use nvidia, amd, intel or cdi"
+        ))),
+    }
+}
+
+/// Converts a request for devices such as GPUs. A request with ids gives one request per device, by its CDI
+/// name: the id `0` is `nvidia.com/gpu=0`. A request without ids gives one request for a number of devices of
+/// a kind.
+fn convert_device_request(request: &DeviceRequest) -> Result<Vec<v1::DeviceRequest>, ApiError> {
+    let kind = find_device_kind(request)?;
     let ids = request.device_ids.as_deref().unwrap_or_default();
-    let named = |id: &String| {
-        let kind = if kind.contains('/') { kind } else { DEFAULT_GPU_KIND };
-        let name = if id.contains('=') { id.clone() } else { format!("{kind}={id}") };
-        v1::DeviceRequest { name, ..v1::DeviceRequest::default() }
-    };
     if !ids.is_empty() {
-        return Ok(ids.iter().map(named).collect());
+        let kind_with_vendor = if kind.contains('/') { kind } else { DEFAULT_GPU_KIND };
+        let request_by_name = |id: &String| {
+            // An id with `=` is a complete CDI name already.
+            let name = if id.contains('=') { id.clone() } else { format!("{kind_with_vendor}={id}") };
+            v1::DeviceRequest { name, ..v1::DeviceRequest::default() }
+        };
+        return Ok(ids.iter().map(request_by_name).collect());
     }
     if kind.is_empty() {
         return Err(ApiError::invalid(
             "DeviceRequests: the driver cdi needs names of devices: vendor.com/class=name",
         ));
     }
-    // A negative number means all devices.
+    // A negative number means all devices, which is `None` in the spec.
     let count = u32::try_from(request.count).ok();
     Ok(vec![v1::DeviceRequest { kind: kind.to_owned(), count, ..v1::DeviceRequest::default() }])
 }

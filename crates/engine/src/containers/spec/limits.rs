@@ -13,8 +13,9 @@ use crate::{
 /// Smallest memory limit, as in Docker: less is not enough to start a program.
 const MIN_MEMORY: u64 = 6 << 20;
 
-/// Shortest and longest period of CPU quotas in microseconds, and the smallest quota, as in the kernel.
+/// Periods of CPU quotas that the kernel accepts, in microseconds.
 const CPU_PERIODS: RangeInclusive<i64> = 1000..=1_000_000;
+/// Smallest CPU quota that the kernel accepts, in microseconds.
 const MIN_CPU_QUOTA: i64 = 1000;
 
 /// Converts the limits of CPUs, memory and processes. The scheduler considers only reservations, which
@@ -32,7 +33,7 @@ pub(in crate::containers) fn convert_scheduler_limits(host: &HostConfig) -> Resu
             "CPU cfs period can not be less than 1ms (i.e. 1000) or larger than 1s (i.e. 1000000)",
         ));
     }
-    // -1 means that there is no limit.
+    // Only positive quotas are checked, because -1 means that there is no limit.
     if host.cpu_quota > 0 && host.cpu_quota < MIN_CPU_QUOTA {
         return Err(ApiError::invalid("CPU cfs quota can not be less than 1ms (i.e. 1000)"));
     }
@@ -42,7 +43,7 @@ pub(in crate::containers) fn convert_scheduler_limits(host: &HostConfig) -> Resu
         ));
     }
     let limits = v1::Reservation { nano_cpus: check_not_negative("NanoCpus", host.nano_cpus)?, memory };
-    // 0 and -1 mean that there is no limit.
+    // For clients, both 0 and -1 mean that there is no limit. The spec has 0 for that.
     let pids_limit = host.pids_limit.and_then(|limit| u64::try_from(limit).ok()).unwrap_or_default();
     Ok(v1::Resources { limits: Some(limits), pids_limit, reservations: None })
 }
@@ -61,7 +62,8 @@ pub(in crate::containers) fn convert_kernel_settings(
             "You should always set the Memory limit when using Memoryswap limit, see usage",
         ));
     }
-    // -1 means the kernel's default. The controller rejects values above 100.
+    // -1 means the kernel's default, and other negative values are invalid. The controller rejects values
+    // above 100.
     let swappiness = host.memory_swappiness.filter(|value| *value != -1).map(u32::try_from).transpose();
     Ok(v1::KernelSettings {
         memory_swap: (host.memory_swap != 0).then_some(host.memory_swap),

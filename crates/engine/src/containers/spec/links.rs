@@ -1,5 +1,11 @@
-//! Links to other containers (`docker run --link`): host names with the other container's address, and
-//! variables that describe its ports and settings.
+//! Links to other containers (`docker run --link NAME:ALIAS`). As in Docker, there are two kinds:
+//!
+//! * Address links, in the default network: the alias is a host name with the linked container's address, and
+//!   environment variables describe the ports and settings of the linked container.
+//! * Named links, in user-defined networks: the alias is only an additional DNS name for the linked
+//!   container.
+//!
+//! Both are stored as `HostEntry`, with a reference in place of the address: `task:ID` or `name:NAME`.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +18,16 @@ use crate::{
     error::ApiError,
 };
 
-/// Variables of the linked container that only its own programs need.
+/// Environment variables of the linked container that are not passed on, because only its own processes need
+/// them.
 const PRIVATE_VARIABLES: [&str; 2] = ["HOME", "PATH"];
-/// Text before the name of a container in place of a host's address. Nodes look up the address by this name.
+/// Prefix of a `HostEntry`'s address that refers to a container by name: `name:db`.
 const NAME_PREFIX: &str = "name:";
 
-/// Returns the containers whose addresses a request needs: the name or id of each, and its name in this
-/// container.
+/// Returns the address links of a request, each as the name or id of the linked container and its alias.
 ///
-/// In user-defined networks, links need no address: they are only additional names, and the linked container
-/// may not exist yet.
+/// Returns nothing if the request uses user-defined networks. Links need no address there, and the linked
+/// container may not exist yet.
 pub(in crate::containers) fn parse_address_links(
     definition: &Definition,
 ) -> impl Iterator<Item = (&str, &str)> {
@@ -39,7 +45,8 @@ fn parse_links(definition: &Definition) -> impl Iterator<Item = (&str, &str)> {
     links.map(|link| parse_link(link))
 }
 
-/// Parses a link: the name or id of the linked container, and the host name for it.
+/// Parses a link into the name or id of the linked container and its alias: `db:sql` gives `("db", "sql")`,
+/// and `db` gives `("db", "db")`.
 pub(in crate::containers) fn parse_link(link: &str) -> (&str, &str) {
     // Tools that create a container again send links as inspect shows them: `/db:/web/db`.
     let (name, alias) = link.split_once(':').unwrap_or((link, link));
@@ -49,8 +56,8 @@ pub(in crate::containers) fn parse_link(link: &str) -> (&str, &str) {
 /// Returns the host names for links in user-defined networks. The node's name server answers requests for
 /// them with the address of the linked container.
 fn list_named_links(definition: &Definition) -> impl Iterator<Item = v1::HostEntry> {
-    // Without another name, a link needs no entry: the name server resolves the names of all containers in a
-    // network.
+    // A link whose alias is the container's name needs no entry: the name server resolves the names of all
+    // containers in a network.
     let links: BTreeSet<_> = parse_links(definition).filter(|(name, alias)| name != alias).collect();
     let entry = |(name, alias): (&str, &str)| v1::HostEntry {
         name: alias.to_owned(),
@@ -65,8 +72,9 @@ pub(in crate::containers) fn replace_named_links(hosts: &mut Vec<v1::HostEntry>,
     hosts.extend(list_named_links(definition));
 }
 
-/// Adds the host names and variables of all links. Adds the service of a container whose address is needed to
-/// `beside`: both containers have to be on the same node.
+/// Adds the host names and variables of all links. An address link needs both containers on the same node, so
+/// the linked container's service is added to `beside`, the set of services whose node the new container must
+/// share.
 pub(super) fn add_links(
     container: &mut v1::ContainerSpec,
     definition: &Definition,
@@ -92,15 +100,28 @@ pub(super) fn add_links(
     Ok(())
 }
 
-/// Returns the variables that describe a linked container. In place of its address they have its host name,
-/// which stays valid when the container gets another address.
+/// Returns the environment variables that describe a linked container. For the alias `db`, the exposed port
+/// 5432 and the variable `USER=app`, they are:
+///
+/// ```text
+/// DB_NAME=/CONTAINER/db
+/// DB_PORT=tcp://db:5432
+/// DB_PORT_5432_TCP=tcp://db:5432
+/// DB_PORT_5432_TCP_ADDR=db
+/// DB_PORT_5432_TCP_PORT=5432
+/// DB_PORT_5432_TCP_PROTO=tcp
+/// DB_ENV_USER=app
+/// ```
+///
+/// They have the alias in place of an IP address, because it stays valid when the linked container gets
+/// another address.
 fn link_variables(alias: &str, target: &Container) -> Vec<(String, String)> {
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut variables = vec![(format!("{prefix}_NAME"), format!("/{}/{alias}", target.name()))];
     let config = target.definition().unwrap_or_default().config;
     let parse_port = |name: &String| {
         let (number, protocol) = name.split_once('/').unwrap_or((name, "tcp"));
-        // `false` is less than `true`, so ports of TCP come first.
+        // The first element is only a sort key: `false` is less than `true`, so TCP ports come first.
         Some((protocol != "tcp", protocol.to_owned(), number.parse::<u16>().ok()?))
     };
     let ports: BTreeSet<_> =
