@@ -53,7 +53,8 @@ pub struct SharedState {
     /// Client for the watches, which outlive connections.
     pub(crate) watch_client: Client,
     pub(crate) scope: Scope,
-    /// Path on nodes of a socket with this endpoint. Containers get it when they mount Docker's socket.
+    /// Path on the nodes of a socket that serves this endpoint. A container that mounts Docker's socket gets
+    /// this one instead.
     pub(crate) socket: String,
     /// Commands in containers, which clients create before they start them.
     pub(crate) execs: Execs,
@@ -73,7 +74,7 @@ impl Engine {
         Self::for_client(channel, HeaderMap::new(), scope, socket)
     }
 
-    /// Creates an endpoint whose calls have these headers.
+    /// Creates an endpoint whose calls to the control API have these headers, which identify the client.
     #[must_use]
     pub fn for_client(channel: Channel, headers: HeaderMap, scope: Scope, socket: &str) -> Arc<Self> {
         let transport = add_headers(&channel, headers);
@@ -90,7 +91,8 @@ impl Engine {
         Arc::new(Engine { transport, shared: Arc::new(shared) })
     }
 
-    /// Returns an endpoint with the same events, commands and builds, whose calls have other headers.
+    /// Returns an endpoint for another client. It shares all state with this one, but its calls to the
+    /// control API have other headers.
     #[must_use]
     pub fn with_headers(&self, headers: HeaderMap) -> Arc<Self> {
         Arc::new(Engine { transport: add_headers(&self.channel, headers), shared: self.shared.clone() })
@@ -101,7 +103,7 @@ impl Engine {
         create_api(self.transport.clone())
     }
 
-    /// Returns a client for sessions and watches, with the same rights as [`Engine::api`].
+    /// Returns a client for sessions and watches, with the same permissions as [`Engine::api`].
     pub(crate) fn client(&self) -> Client {
         Client::over(self.transport.clone())
     }

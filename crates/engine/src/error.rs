@@ -55,7 +55,7 @@ impl ApiError {
     }
 }
 
-/// Fails if a request `is_invalid`.
+/// Returns an error with the status 400 and `message` if `is_invalid` is true.
 pub(crate) fn reject_if(is_invalid: bool, message: impl std::fmt::Display) -> Result<(), ApiError> {
     if is_invalid { Err(ApiError::invalid(message.to_string())) } else { Ok(()) }
 }
@@ -79,8 +79,8 @@ impl From<Status> for ApiError {
     }
 }
 
-/// Returns the exit code in an error that a node or controller from before feature level 6 has sent without a
-/// cause.
+/// Reads the exit code from the end of a message such as `… failed with exit code 2`. Nodes and controllers
+/// from before feature level 6 send only the text, without the structured `Cause`.
 fn find_exit_code_by_old_text(message: &str) -> Option<i32> {
     message.rsplit_once("failed with exit code ")?.1.trim().parse().ok()
 }

@@ -37,11 +37,11 @@ use crate::{
 const MAX_RECENT: usize = 256;
 /// Number of events that a slow client can fall behind before it misses some.
 const MAX_WAITING: usize = 4096;
-/// Longest wait until the existing objects are known, if no controller responds.
+/// Longest wait until the watches have read the existing objects. It applies if no controller responds.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Names of the supported filters.
 const FILTERS: [&str; 8] = ["container", "event", "image", "label", "network", "scope", "type", "volume"];
-/// Docker's filters for objects that have no events here. No event matches them.
+/// Docker's filters for objects that have no events here. They are accepted, but no event matches them.
 const OTHER_FILTERS: [&str; 6] = ["config", "daemon", "node", "plugin", "secret", "service"];
 
 /// Type of the object of an event.
@@ -81,6 +81,7 @@ pub(crate) struct Events {
     is_started: Once,
 }
 
+/// State that the request handlers share with the tokio tasks of `watch`.
 struct Log {
     recent: Mutex<VecDeque<Arc<Event>>>,
     subscribers: broadcast::Sender<Arc<Event>>,
@@ -186,7 +187,7 @@ impl Event {
             "time": self.at / 1_000_000_000,
             "timeNano": self.at,
         });
-        // Fields of older versions.
+        // Clients of older API versions read these fields instead of `Action` and `Actor`.
         if matches!(self.kind, Kind::Container | Kind::Image) {
             event["status"] = json!(self.action);
             event["id"] = json!(self.id);
@@ -197,37 +198,44 @@ impl Event {
         event
     }
 
+    /// Returns whether the event passes all filters. A filter that the request does not have accepts every
+    /// event.
     fn matches(&self, filters: &Filters) -> bool {
-        // `exec_start` also matches `exec_start: ls`.
+        // The filter `exec_start` also matches the action `exec_start: ls`.
         let plain_action = self.action.split(':').next().unwrap_or_default();
         let has_action = filters.matches("event", &self.action) || filters.matches("event", plain_action);
-        let is_named = |filter: &str, kind: Kind| {
-            // As in Docker, the beginning of a name is enough: `web` also selects `web-1`.
-            let name = self.attributes.get("name").map_or("", String::as_str);
-            if !filters.contains(filter) {
-                return true;
-            }
-            let mut prefixes = filters.values(filter).map(|value| value.trim_start_matches('/'));
-            self.kind == kind
-                && prefixes.any(|prefix| self.id.starts_with(prefix) || name.starts_with(prefix))
-        };
-        let has_image = || {
-            let attribute = if self.kind == Kind::Image { "name" } else { "image" };
-            let image = self.attributes.get(attribute).map_or("", String::as_str);
-            let (repository, _) = split_tag(image);
-            filters.matches("image", image)
-                || filters.matches("image", &short_name(repository))
-                || filters.matches("image", &self.id)
-        };
         has_action
             && filters.matches("type", self.kind.name())
             && filters.matches("scope", "local")
             && OTHER_FILTERS.iter().all(|filter| !filters.contains(filter))
-            && is_named("container", Kind::Container)
-            && is_named("network", Kind::Network)
-            && is_named("volume", Kind::Volume)
-            && has_image()
+            && self.matches_object(filters, Kind::Container)
+            && self.matches_object(filters, Kind::Network)
+            && self.matches_object(filters, Kind::Volume)
+            && self.matches_image(filters)
             && filters.matches_labels(&self.attributes)
+    }
+
+    /// Applies the filter that is named after `kind`, such as `container=web`. As in Docker, a prefix of the
+    /// id or name is enough: `web` also selects `web-1`.
+    fn matches_object(&self, filters: &Filters, kind: Kind) -> bool {
+        let filter = kind.name();
+        if !filters.contains(filter) {
+            return true;
+        }
+        let name = self.attributes.get("name").map_or("", String::as_str);
+        let mut prefixes = filters.values(filter).map(|value| value.trim_start_matches('/'));
+        self.kind == kind && prefixes.any(|prefix| self.id.starts_with(prefix) || name.starts_with(prefix))
+    }
+
+    /// Applies the filter `image`. It selects the events of an image and of its containers, with or without
+    /// the tag.
+    fn matches_image(&self, filters: &Filters) -> bool {
+        let attribute = if self.kind == Kind::Image { "name" } else { "image" };
+        let image = self.attributes.get(attribute).map_or("", String::as_str);
+        let (repository, _) = split_tag(image);
+        filters.matches("image", image)
+            || filters.matches("image", &short_name(repository))
+            || filters.matches("image", &self.id)
     }
 }
 
@@ -246,8 +254,13 @@ pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
     Ok(reply::json_stream(select_events(&engine.events, filters, since, until, now)?))
 }
 
-/// Returns the past events since `since`, all of them if the request has only `until`, or none if it has
-/// neither. New events follow until `until`. Without `until`, the stream ends when the client disconnects.
+/// Returns a stream of past events, followed by new ones. All times are in nanoseconds.
+///
+/// * With `since`, the past events start at that time.
+/// * With only `until`, all past events that are kept are included.
+/// * With neither, there are no past events.
+///
+/// The stream ends at `until`. Without it, the stream ends when the client disconnects.
 fn select_events(
     events: &Events,
     filters: Filters,
@@ -261,14 +274,14 @@ fn select_events(
         return Err(ApiError::invalid("`since` must not be later than `until`"));
     }
     let (recent, receiver) = events.subscribe();
-    let first = match (since, until) {
+    let earliest_past = match (since, until) {
         (Some(since), _) => since,
         (None, Some(_)) => 0,
         (None, None) => u64::MAX,
     };
-    let past = recent.into_iter().filter(move |event| event.at >= first);
+    let past = recent.into_iter().filter(move |event| event.at >= earliest_past);
     // A client that is too slow misses events.
-    let new = BroadcastStream::new(receiver).filter_map(|event| std::future::ready(event.ok()));
+    let upcoming = BroadcastStream::new(receiver).filter_map(|event| std::future::ready(event.ok()));
     let remaining = until.map(|until| Duration::from_nanos(until.saturating_sub(now)));
     let end = async move {
         match remaining {
@@ -276,7 +289,7 @@ fn select_events(
             None => std::future::pending().await,
         }
     };
-    let all = stream::iter(past).chain(new.take_until(Box::pin(end)));
+    let all = stream::iter(past).chain(upcoming.take_until(Box::pin(end)));
     Ok(all.filter_map(move |event| {
         let is_selected = until.is_none_or(|until| event.at <= until) && event.matches(&filters);
         std::future::ready(is_selected.then(|| event.to_json()))

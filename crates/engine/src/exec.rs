@@ -1,5 +1,8 @@
-//! Commands in containers. A client creates a command first and then starts it, so the engine keeps both the
-//! request and the result.
+//! `docker exec`: runs commands in containers. A client first creates a command, then starts it, and finally
+//! asks for its exit code. These are separate requests, so the endpoint keeps each `Command` in memory
+//! (`state`).
+//!
+//! The container's node runs the command. A `Session` is the stream of frames to and from that node.
 
 mod state;
 
@@ -38,8 +41,8 @@ const REFUSED_CODE: i32 = 126;
 #[serde(default, rename_all = "PascalCase")]
 struct StartRequest {
     detach: bool,
-    /// True if the client expects a stream without frames. As in Docker, this is independent of the command's
-    /// own terminal.
+    /// True if the client expects raw output, without the headers that separate standard output from standard
+    /// error. As in Docker, this is independent of whether the command has a terminal.
     tty: bool,
     /// Rows and columns of the terminal.
     console_size: Vec<u32>,
@@ -92,7 +95,8 @@ async fn start(engine: &Arc<Engine>, mut call: Call, id: &str) -> Reply {
     let request: StartRequest = call.json().await?;
     // Fails if a client has started the command before.
     command.start()?;
-    let exec = command.request.to_exec(&command.id, &request.console_size, !request.detach);
+    let has_client = !request.detach;
+    let exec = command.request.to_exec(&command.id, &request.console_size, has_client);
     if request.detach {
         return start_detached(engine, command, exec).await;
     }
@@ -111,9 +115,11 @@ async fn start(engine: &Arc<Engine>, mut call: Call, id: &str) -> Reply {
 /// Starts a command without a client.
 async fn start_detached(engine: &Arc<Engine>, command: Arc<Command>, exec: Exec) -> Reply {
     let engine = engine.clone();
-    // In a task of its own, the command also starts if the client disconnects before the response.
+    // The start runs in its own tokio task, so that it is not cancelled if the client disconnects before the
+    // response.
     let started: JoinHandle<Reply> = tokio::spawn(async move {
         let session = start_on_node(&engine, &command, exec).await?;
+        // The response does not wait for the end of the command.
         tokio::spawn(async move {
             let code = exit_code(session.finish().await);
             record_exit(&engine, &command, code);
@@ -123,7 +129,8 @@ async fn start_detached(engine: &Arc<Engine>, command: Arc<Command>, exec: Exec)
     started.await.unwrap_or_else(|error| Err(ApiError::internal(error.to_string())))
 }
 
-/// Starts a command. If that fails, its exit code is stored.
+/// Starts a command on its node, and returns the session with its output. If the start fails, the command is
+/// recorded as ended.
 async fn start_on_node(engine: &Engine, command: &Command, exec: Exec) -> Result<Box<Session>, ApiError> {
     publish(engine, command, "exec_start");
     match request_start(engine, command, exec).await {
@@ -171,6 +178,7 @@ struct Client {
     has_input: bool,
     /// Keys to detach, if the command has a terminal.
     detach_keys: Option<DetachKeys>,
+    /// True if each piece of output gets a header that names its stream.
     multiplexed: bool,
 }
 
@@ -210,7 +218,7 @@ async fn serve(engine: Arc<Engine>, command: Arc<Command>, exec: Exec, client: C
         }
         Outcome::ClientGone => exit_code(frames.finish().await),
     };
-    // The client asks for the exit code as soon as its stream ends.
+    // The client asks for the exit code as soon as its stream ends, so the code is stored first.
     record_exit(&engine, &command, code);
     output.finish().await;
 }
@@ -235,7 +243,8 @@ fn record_exit(engine: &Engine, command: &Command, code: i32) {
 async fn resize(engine: &Arc<Engine>, call: &Call, id: &str) -> Reply {
     let size = parse_size(call)?;
     let command = engine.execs.find(id)?;
-    // Clients set the size as soon as they have the response to the start.
+    // Clients set the size as soon as they have the response to the start, which is sent before the command
+    // runs.
     command.wait_until_running().await?;
     let resize = ResizeTerminal { size: Some(size), exec: command.id.clone() };
     engine.act(&command.container.task.id, What::Resize(resize)).await?;

@@ -41,20 +41,7 @@ impl Filters {
         };
         let mut filters = Filters::default();
         for (name, values) in fields {
-            let values: BTreeSet<String> = match values {
-                Value::Object(values) => values
-                    .into_iter()
-                    .filter(|(_, set)| *set != Value::Bool(false))
-                    .map(|(value, _)| value)
-                    .collect(),
-                Value::Array(values) => values
-                    .into_iter()
-                    .map(|value| value_text(value).ok_or_else(|| invalid("values must be texts")))
-                    .collect::<Result<_, _>>()?,
-                Value::Null => BTreeSet::new(),
-                // docker-py sends a list for each filter, but some scripts send the value alone.
-                value => BTreeSet::from([value_text(value).ok_or_else(|| invalid("values must be texts"))?]),
-            };
+            let values = read_values(values).ok_or_else(|| invalid("values must be texts"))?;
             if values.is_empty() {
                 continue;
             }
@@ -87,7 +74,7 @@ impl Filters {
         self.values.contains_key(name)
     }
 
-    /// Returns whether one of the filter's values is equal to `value`.
+    /// Returns whether one of the filter's values is equal to `value`, or the filter is absent.
     pub(crate) fn matches(&self, name: &str, value: &str) -> bool {
         self.values.get(name).is_none_or(|values| values.contains(value))
     }
@@ -125,6 +112,22 @@ impl Filters {
             [value] if matches!(value.as_str(), "0" | "false" | "f") => Ok(Some(false)),
             _ => Err(ApiError::invalid(format!("invalid filter '{name}=[{}]'", values.join(" ")))),
         }
+    }
+}
+
+/// Reads the values of one filter. Returns `None` if a list has an element that is not a string, number or
+/// Boolean.
+fn read_values(values: Value) -> Option<BTreeSet<String>> {
+    match values {
+        // Go's form is a set: `{"a": true, "b": false}` has the value `a`.
+        Value::Object(values) => {
+            let enabled = values.into_iter().filter(|(_, is_set)| *is_set != Value::Bool(false));
+            Some(enabled.map(|(value, _)| value).collect())
+        }
+        Value::Array(values) => values.into_iter().map(value_text).collect(),
+        Value::Null => Some(BTreeSet::new()),
+        // Some scripts send a single value without a list.
+        value => Some(BTreeSet::from([value_text(value)?])),
     }
 }
 

@@ -23,7 +23,8 @@ pub(crate) fn short(id: &str) -> &str {
     id.get(..SHORT_LENGTH).unwrap_or(id)
 }
 
-/// Finds an object in Docker's order: by its full id, its exact name, or any prefix of its id.
+/// Finds an object in Docker's order: by its full id, its exact name, or any prefix of its id. `id` returns
+/// the id of an object, and `is_named` tells whether an object has a name.
 ///
 /// # Errors
 /// If several ids have the prefix.

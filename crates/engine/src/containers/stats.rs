@@ -1,4 +1,7 @@
-//! `GET /containers/{id}/stats`: the resources that a container uses, once a second.
+//! `GET /containers/{id}/stats` (`docker stats`): the resources that a container uses, once a second.
+//!
+//! The container's node sends the samples (`Usage`) while the container runs. Each response also has the CPU
+//! values of the previous sample, because clients compute the CPU usage from the difference.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,33 +29,37 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn stats(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let container = lookup::find(engine, name).await?;
     let samples = Samples::open(engine, &container).await?;
-    // Without the parameter, samples are sent until the client disconnects.
+    // `stream` is true by default: samples are sent until the client disconnects.
     if call.param("stream").is_none() || call.flag("stream") {
-        let follower =
+        let stats_stream =
             StatsStream { engine: engine.clone(), container, samples, previous: None, is_idle: false };
-        let described =
-            stream::unfold(follower, |mut follower| async move { Some((follower.next().await?, follower)) });
+        let described = stream::unfold(stats_stream, |mut stats_stream| async move {
+            Some((stats_stream.next().await?, stats_stream))
+        });
         return Ok(reply::json_stream(described.boxed()));
     }
     let mut usage = None;
     let mut previous = None;
     if let Some(mut samples) = samples {
         usage = samples.next().await?;
-        // Clients compute the use of CPUs from two samples.
+        // Clients need two samples to compute the CPU usage. With `one-shot`, they do not want to wait for
+        // the second.
         if !call.flag("one-shot")
             && let Some(next) = samples.next().await?
         {
-            previous = usage.replace(next);
+            previous = usage;
+            usage = Some(next);
         }
     }
     reply::json(StatusCode::OK, &describe(&container, usage.as_ref(), previous.as_ref()))
 }
 
-/// Samples of a container across the starts of its program. As in Docker, they are empty while it does not
-/// run.
+/// Endless series of samples of a container, across its stops and starts. As in Docker, the samples are empty
+/// while the container does not run.
 struct StatsStream {
     engine: Arc<Engine>,
     container: Container,
+    /// Stream from the node. It is opened again after each empty sample.
     samples: Option<Samples>,
     previous: Option<Usage>,
     /// True if the last sample was empty.
@@ -64,9 +71,15 @@ impl StatsStream {
     async fn next(&mut self) -> Option<Value> {
         if self.is_idle {
             tokio::time::sleep(IDLE_INTERVAL).await;
-            // While controllers or the node do not answer, the samples stay empty.
+            // See whether the container has started again. Errors are ignored, so the samples stay empty
+            // while the controllers or the node do not answer.
             if let Ok(found) = lookup::find_task(&self.engine, self.container.task_id()).await {
-                self.container = found.filter(|now| now.is_standalone() || now.status() != Status::Exited)?;
+                let container = found?;
+                // Only a standalone container can start again after its exit.
+                if !container.is_standalone() && container.status() == Status::Exited {
+                    return None;
+                }
+                self.container = container;
             }
             self.samples = Samples::open(&self.engine, &self.container).await.unwrap_or_default();
         }
@@ -144,6 +157,7 @@ fn describe(container: &Container, usage: Option<&Usage>, previous: Option<&Usag
 
 fn describe_cpu(usage: Option<&Usage>) -> Value {
     let total = usage.map_or(0, |usage| usage.cpu);
+    // If the node has sent no details, all CPU time is shown as user time.
     let details = usage
         .and_then(|usage| usage.cpu_details)
         .unwrap_or(CpuDetails { user: total, ..CpuDetails::default() });
@@ -162,7 +176,8 @@ fn describe_cpu(usage: Option<&Usage>) -> Value {
     cpu
 }
 
-/// Returns the memory as the kernel counts it. Clients subtract the pages that can be freed at once.
+/// Returns the memory as the kernel counts it, including reclaimable pages. `Usage::memory` excludes them,
+/// but clients subtract `inactive_file` themselves, so they are added back here.
 fn describe_memory(usage: &Usage) -> Value {
     json!({
         "usage": usage.memory.saturating_add(usage.reclaimable_memory),

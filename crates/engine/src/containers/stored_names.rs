@@ -11,9 +11,10 @@ use super::{container::Container, request::HostConfig};
 
 /// Replaces the names of volumes and of the network by their names in the cluster.
 pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
-    if container.is_local || container.run_name().and_then(creating_node).is_none() {
+    if find_node_to_append(container).is_none() {
         return;
     }
+    // The spec has the stored names. Its mounts are matched with those of the request by their target.
     let find_volume = |target: &str| {
         let mounts = &container.spec().mounts;
         let mount = mounts.iter().find(|mount| mount.target == target.trim_end_matches('/'))?;
@@ -23,6 +24,8 @@ pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
         }
     };
     for bind in host.binds.iter_mut().flatten() {
+        // `data:/var/data:ro` becomes `data@NODE:/var/data:ro`. An absolute source is a bind mount, which
+        // stays.
         let mut parts: Vec<&str> = bind.splitn(3, ':').collect();
         if let [source, target, ..] = parts[..]
             && !source.starts_with('/')
@@ -32,6 +35,7 @@ pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
             *bind = parts.join(":");
         }
     }
+    // A mount without a source is an anonymous volume, and stays anonymous.
     for mount in host.mounts.iter_mut().flatten().filter(|mount| !mount.source.is_empty()) {
         if let Some(volume) = find_volume(&mount.target) {
             mount.source = volume;
@@ -40,17 +44,23 @@ pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
     host.network_mode = find_network_mode(&host.network_mode, container);
 }
 
-/// Returns the network mode of a container, which can be the name of a network.
+/// Returns the network mode to show. The mode can be the name of a network, and `net` then becomes `net@NODE`
+/// if the container is in that network.
 pub(super) fn find_network_mode(mode: &str, container: &Container) -> String {
-    if !container.is_local
-        && let Some(node) = container.run_name().and_then(creating_node)
-    {
+    if let Some(node) = find_node_to_append(container) {
         let stored = stored_name(mode, node);
         if container.task.networks.contains_key(&stored) {
             return stored;
         }
     }
     mode.to_owned()
+}
+
+/// Returns the node at whose socket a container was created, if its names need translation. They need none if
+/// the container was created at the cluster's endpoint, or if the client uses the node's socket itself
+/// (`is_local`).
+fn find_node_to_append(container: &Container) -> Option<&str> {
+    if container.is_local { None } else { container.run_name().and_then(creating_node) }
 }
 
 #[cfg(test)]

@@ -18,8 +18,9 @@ use crate::{
     times,
 };
 
-/// Columns of `ps -ef` and `ps aux`.
+/// Columns of `ps -ef`, which is the default.
 const FULL_FORMAT: &str = "uid_name,pid,ppid,c,stime,tty,time,cmd";
+/// Columns of `ps aux`.
 const USER_FORMAT: &str = "user,pid,pcpu,pmem,vsz,rss,tty,stat,start,time,command";
 
 /// Column of `ps`.
@@ -113,6 +114,7 @@ pub(super) async fn top(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
             _ => {}
         }
     }
+    // Only the column `%MEM` needs the node's memory, which costs another request.
     let memory = if columns.iter().any(|(column, _)| column.names.contains(&"pmem")) {
         lookup::node_memory(engine, &container).await?
     } else {
@@ -130,25 +132,21 @@ pub(super) async fn top(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
 
 /// Returns the columns that the options of `ps` select, with their titles.
 fn parse_columns(options: &str) -> Result<Vec<(&'static Column, String)>, ApiError> {
+    read_column_list(options)?.split(',').filter(|text| !text.is_empty()).map(parse_column).collect()
+}
+
+/// Returns the names of the selected columns, separated by commas: `-eo pid -o comm` gives `pid,comm`.
+/// Without a format option, the flag `u` selects `USER_FORMAT`, and the default is `FULL_FORMAT`.
+fn read_column_list(options: &str) -> Result<String, ApiError> {
     let mut words = options.split_whitespace();
     let mut list = String::new();
     let mut is_user_format = false;
-    // All processes of the container are shown, so these flags have no effect, except `u`.
-    let are_flags = |text: &str| text.chars().all(|c| "AaefFjlruwx".contains(c));
     while let Some(word) = words.next() {
         let flags = word.trim_start_matches('-');
-        let format = match word.strip_prefix("--") {
-            // `--format` is the only supported long option. An empty format means that it is in the next
-            // word.
-            Some("format") => Some(""),
-            Some(option) => option.strip_prefix("format="),
-            // `-eo pid,comm`, `-o pid` or `-opid`.
-            None => flags.split_once('o').filter(|(before, _)| are_flags(before)).map(|(_, format)| format),
-        };
-        if let Some(format) = format {
+        if let Some(format) = parse_format_option(word) {
             let format = if format.is_empty() { words.next().unwrap_or_default() } else { format };
             list = if list.is_empty() { format.to_owned() } else { format!("{list},{format}") };
-        } else if are_flags(flags) && !word.starts_with("--") {
+        } else if are_known_flags(flags) && !word.starts_with("--") {
             is_user_format |= flags.contains('u');
         } else {
             return Err(ApiError::invalid(format!("the option {word:?} of ps is not supported by Wharf")));
@@ -157,14 +155,35 @@ fn parse_columns(options: &str) -> Result<Vec<(&'static Column, String)>, ApiErr
     if list.is_empty() {
         list = if is_user_format { USER_FORMAT } else { FULL_FORMAT }.to_owned();
     }
-    let column = |text: &str| {
-        // A title can follow: `pid=ID`.
-        let (name, title) = text.split_once('=').map_or((text, None), |(name, title)| (name, Some(title)));
-        let column = COLUMNS.iter().find(|column| column.names.contains(&name.trim()));
-        let column = column.ok_or_else(|| ApiError::invalid(format!("ps: unknown column {name:?}")))?;
-        Ok((column, title.unwrap_or(column.title).to_owned()))
-    };
-    list.split(',').filter(|text| !text.is_empty()).map(column).collect()
+    Ok(list)
+}
+
+/// Returns the value of an option that selects columns, or `None` if `word` is no such option. `-opid` and
+/// `--format=pid` give `pid`. `-o`, `-eo` and `--format` give an empty string, because their value is the
+/// next word.
+fn parse_format_option(word: &str) -> Option<&str> {
+    match word.strip_prefix("--") {
+        Some("format") => Some(""),
+        Some(long_option) => long_option.strip_prefix("format="),
+        None => {
+            let (flags, format) = word.trim_start_matches('-').split_once('o')?;
+            are_known_flags(flags).then_some(format)
+        }
+    }
+}
+
+/// Returns whether all characters are accepted flags of `ps`. Only `u` has an effect, because all processes
+/// of the container are shown anyway.
+fn are_known_flags(text: &str) -> bool {
+    text.chars().all(|c| "AaefFjlruwx".contains(c))
+}
+
+/// Parses `NAME` or `NAME=TITLE`. Returns the column and its title.
+fn parse_column(text: &str) -> Result<(&'static Column, String), ApiError> {
+    let (name, title) = text.split_once('=').map_or((text, None), |(name, title)| (name, Some(title)));
+    let column = COLUMNS.iter().find(|column| column.names.contains(&name.trim()));
+    let column = column.ok_or_else(|| ApiError::invalid(format!("ps: unknown column {name:?}")))?;
+    Ok((column, title.unwrap_or(column.title).to_owned()))
 }
 
 fn user(process: &Process) -> String {
@@ -175,6 +194,7 @@ fn terminal(process: &Process) -> String {
     if process.terminal.is_empty() { "?".to_owned() } else { process.terminal.clone() }
 }
 
+/// Returns the milliseconds since the start of the process.
 fn elapsed(process: &Process, context: &Context) -> u64 {
     context.now.saturating_sub(process.started)
 }

@@ -1,4 +1,6 @@
-//! `POST /containers/{id}/update`: changes limits and the restart policy, also while the program runs.
+//! `POST /containers/{id}/update` (`docker update`): changes limits and the restart policy, even while the
+//! container runs. The container's node applies and stores the changes; the cluster keeps the settings from
+//! the creation.
 
 use std::sync::Arc;
 
@@ -19,13 +21,13 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     node_checks::check_cpus(engine, &changes).await?;
     let container = lookup::find(engine, name).await?;
     container.require_standalone("update")?;
-    // Only the node knows the settings that earlier updates have changed. Without a connection to it, `act`
-    // fails below.
+    // Only the node knows the settings that earlier updates have changed. If it cannot be reached, `live` is
+    // `None`, but then the request to the node below fails as well.
     let live = inspect::read_live(engine, &container).await;
     let mut definition = inspect::current_definition(&container, live.as_ref());
     apply_changes(&mut definition.host_config, changes)?;
     let host = &definition.host_config;
-    // The node returns the new definition to `docker inspect`.
+    // The node also stores the changed settings in Docker's form, for `docker inspect` and the next update.
     let lifecycle = Lifecycle { request: definition.encode()?.into(), ..spec::convert_restart_policy(host)? };
     let request = UpdateContainer {
         resources: Some(spec::convert_scheduler_limits(host)?),

@@ -43,7 +43,7 @@ const DELETION_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait until a node has changed the networks of a container.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest time between the removal of a container and the node's last exit code.
+/// Longest wait for the node's last exit code after the cluster has shown the removal.
 const LAST_CODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Event for which a client waits.
@@ -69,7 +69,7 @@ impl Condition {
 }
 
 /// `POST /containers/{id}/wait`. The headers are sent as soon as the wait has started, because clients start
-/// the container only then.
+/// the container only then. The body with the exit code follows when the condition is met.
 pub(super) async fn wait(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let condition = Condition::parse(call.param("condition"))?;
     let container = lookup::find(engine, name).await?;
@@ -77,10 +77,11 @@ pub(super) async fn wait(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
         let code = container.exit_code();
         return Ok(reply::json_stream(stream::once(async move { json!({ "StatusCode": code }) })));
     }
-    // The program may have exited since its state was read. The node then answers at once.
+    // The container may have exited since its state was read. For `NotRunning`, the node must then answer at
+    // once instead of waiting for another exit.
     let only_if_running = condition == Condition::NotRunning;
     let exit_wait = if container.is_standalone() {
-        Some(start_waiting(engine, &container, only_if_running).await?)
+        Some(open_exit_wait(engine, &container, only_if_running).await?)
     } else {
         None
     };
@@ -99,9 +100,9 @@ pub(super) async fn wait(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     Ok(reply::json_stream(stream::once(result)))
 }
 
-/// Starts to wait for the next exit on the container's node. No later exit is missed when this function has
-/// returned. With `only_if_running`, the wait ends at once if the program does not run.
-async fn start_waiting(
+/// Opens an exit wait on the container's node. No later exit is missed once this function has returned. With
+/// `only_if_running`, the wait ends at once if the container does not run.
+async fn open_exit_wait(
     engine: &Engine,
     container: &Container,
     only_if_running: bool,
@@ -117,9 +118,10 @@ async fn start_waiting(
     }
 }
 
-/// Returns the code of the next exit. `exit_wait` has started before.
+/// Returns the code of the exit that `exit_wait` waits for. If the wait breaks, it is opened again until
+/// `RETRY_TIMEOUT` after the first interruption.
 async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Session) -> Result<i32, ApiError> {
-    let mut interrupted = match exit_wait.finish().await {
+    let mut last_error = match exit_wait.finish().await {
         Ok(ended) => return Ok(ended.code),
         Err(error) => error,
     };
@@ -127,16 +129,17 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
     // interruption.
     let deadline = Instant::now() + RETRY_TIMEOUT;
     while Instant::now() < deadline {
-        tracing::debug!(container = container.name(), error = %interrupted, "waiting again for an exit");
+        tracing::debug!(container = container.name(), error = %last_error, "waiting again for an exit");
         sleep(RETRY_INTERVAL).await;
         // The new wait starts before the state is read, so that no exit between the two is missed.
-        let exit_wait = start_waiting(engine, container, false).await;
+        let exit_wait = open_exit_wait(engine, container, false).await;
         match lookup::find_task(engine, container.task_id()).await {
-            Ok(Some(now)) if now.finished() != container.finished() => return Ok(now.exit_code()),
+            // The time of the last exit has changed, so the exit happened during the interruption.
+            Ok(Some(current)) if current.finished() != container.finished() => return Ok(current.exit_code()),
             Ok(None) => return Err(ApiError::not_found("the container was removed")),
             Ok(Some(_)) | Err(_) => {}
         }
-        interrupted = match exit_wait {
+        last_error = match exit_wait {
             Ok(exit_wait) => match exit_wait.finish().await {
                 Ok(ended) => return Ok(ended.code),
                 Err(error) => error,
@@ -144,55 +147,62 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
             Err(error) => error,
         };
     }
-    Err(interrupted)
+    Err(last_error)
 }
 
-/// Returns the last exit code after the removal of a container.
+/// Waits until a container is removed, and returns its last exit code.
 ///
-/// The container can be started several times before its removal, so this waits for one exit after the other
-/// (`exit_wait` is the first wait), and for the removal at the same time. The last code from the node has
-/// precedence over the one that the cluster has recorded.
+/// A standalone container can run and exit several times before its removal. So the loop opens one exit wait
+/// after the other, starting with `exit_wait`, and ends when the cluster shows the removal. The last code
+/// from the node has precedence over the code that the cluster has recorded. Other containers have no exit
+/// wait, so only the recorded code is available for them.
 async fn wait_until_removed(
     engine: &Engine,
     container: &Container,
     exit_wait: Option<Session>,
 ) -> Result<i32, ApiError> {
-    let mut removed = std::pin::pin!(wait_for_removal(engine, container));
-    let Some(mut session) = exit_wait else { return Ok(removed.await?.unwrap_or(0)) };
-    let mut last_code = None;
+    let mut removal = std::pin::pin!(wait_for_removal(engine, container));
+    let Some(mut exit_wait) = exit_wait else { return Ok(removal.await?.unwrap_or(0)) };
+    let mut code_from_node = None;
     let recorded_code = loop {
-        let mut next_exit = std::pin::pin!(session.finish());
+        // Wait for the next exit or the removal, whichever is reported first.
+        let mut next_exit = std::pin::pin!(exit_wait.finish());
         let ended: Result<Ended, ApiError> = tokio::select! {
             ended = &mut next_exit => ended,
-            recorded_code = &mut removed => {
-                // The node has sent the exit code before the removal, but on another connection.
-                let ended = timeout(LAST_CODE_TIMEOUT, next_exit).await.ok().and_then(Result::ok);
-                last_code = ended.map(|ended| ended.code).or(last_code);
+            recorded_code = &mut removal => {
+                // The node sends the exit code before the removal, but on another connection. So the code
+                // may still be on its way.
+                if let Ok(Ok(ended)) = timeout(LAST_CODE_TIMEOUT, next_exit).await {
+                    code_from_node = Some(ended.code);
+                }
                 break recorded_code?;
             }
         };
-        last_code = ended.ok().map(|ended| ended.code).or(last_code);
-        // A node that has already removed the container answers late, so this also waits for the removal.
-        session = tokio::select! {
-            next_wait = start_next_wait(engine, container) => match next_wait {
-                Some(next_wait) => next_wait,
-                None => break removed.await?,
+        if let Ok(ended) = ended {
+            code_from_node = Some(ended.code);
+        }
+        // Open the next exit wait. A node that has already removed the container answers late, so the removal
+        // also ends this step.
+        exit_wait = tokio::select! {
+            reopened = reopen_exit_wait(engine, container) => match reopened {
+                Some(reopened) => reopened,
+                None => break removal.await?,
             },
-            recorded_code = &mut removed => break recorded_code?,
+            recorded_code = &mut removal => break recorded_code?,
         };
     };
-    // A node also sends a code for a container that was never started, so the code is only missing after an
+    // A node sends a code even for a container that was never started, so the code is only missing after an
     // interruption.
-    last_code.or(recorded_code).ok_or_else(|| {
+    code_from_node.or(recorded_code).ok_or_else(|| {
         ApiError::internal("the container was removed while the connection to its node was interrupted: its exit code is unknown")
     })
 }
 
-/// Starts to wait for another exit, also while the leader changes. Returns `None` if the node has removed the
-/// container.
-async fn start_next_wait(engine: &Engine, container: &Container) -> Option<Session> {
+/// Opens another exit wait, and retries until that succeeds, for example during a change of the leader.
+/// Returns `None` if the node has removed the container.
+async fn reopen_exit_wait(engine: &Engine, container: &Container) -> Option<Session> {
     loop {
-        match start_waiting(engine, container, false).await {
+        match open_exit_wait(engine, container, false).await {
             Ok(session) => return Some(session),
             Err(error) if error.status == StatusCode::NOT_FOUND => return None,
             Err(_) => sleep(RETRY_INTERVAL).await,
@@ -200,13 +210,15 @@ async fn start_next_wait(engine: &Engine, container: &Container) -> Option<Sessi
     }
 }
 
-/// Returns the exit code of a task that runs only once.
+/// Waits for the exit of a container that is not standalone and therefore runs only once. Returns its exit
+/// code.
 async fn wait_for_final_state(engine: &Engine, container: &Container) -> Result<i32, ApiError> {
     let mut watch = TaskWatch::new(engine, container.task_id());
     while let Some(task) = watch.next().await? {
-        let now = Container { task, ..Container::default() };
-        if !now.is_running() && now.finished() > 0 {
-            return Ok(now.exit_code());
+        let current = Container { task, ..Container::default() };
+        // A task that has not started yet does not run either, but it has no exit time.
+        if !current.is_running() && current.finished() > 0 {
+            return Ok(current.exit_code());
         }
     }
     Err(ApiError::not_found("the container was removed"))
@@ -238,12 +250,13 @@ pub(crate) async fn wait_for_connection(
     if !container.is_running() {
         return;
     }
-    let is_shown = |now: &Container| {
-        let has_address = now.task.addresses.iter().any(|address| address.network == network);
-        has_address == is_connected || !now.is_running()
+    let is_shown = |current: &Container| {
+        let has_address = current.task.addresses.iter().any(|address| address.network == network);
+        has_address == is_connected || !current.is_running()
     };
     let shown = wait_for_state(engine, container.task_id(), is_shown);
-    // The change is stored already. Without a connection, the node makes it later.
+    // The cluster has stored the change already, so a timeout is no error: a node that is disconnected
+    // applies the change later.
     let _ = timeout(CONNECTION_TIMEOUT, shown).await;
 }
 
@@ -296,7 +309,8 @@ impl TaskWatch {
                 Err(error) | Ok(Message::Closed(Some(error))) => match error.kind {
                     ErrorKind::NotFound => return Ok(None),
                     _ if self.last_message.elapsed() > RETRY_TIMEOUT => return Err(error.into()),
-                    // The controller has stopped, or has lost its leader.
+                    // The controller has stopped, or has lost its leader. The subscription reconnects by
+                    // itself.
                     _ => {}
                 },
                 Ok(Message::Opened | Message::Closed(None)) => {}
@@ -363,7 +377,7 @@ mod tests {
         });
         let engine = Engine::new(local_channel(services), Scope::Cluster, "/run/docker.sock");
         let container = container("web", "created");
-        let exit_wait = start_waiting(&engine, &container, false).await.unwrap();
+        let exit_wait = open_exit_wait(&engine, &container, false).await.unwrap();
         let code = timeout(LAST_CODE_TIMEOUT, wait_until_removed(&engine, &container, Some(exit_wait))).await;
         assert_eq!(code.unwrap().unwrap(), 7);
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::containers::Container;
 
-/// Largest number of restarts that one change is reported as.
+/// Largest number of exits that are reconstructed between two observations.
 const MAX_MISSED_RESTARTS: u32 = 16;
 
 /// State of a container, as far as events report its changes.
@@ -30,7 +30,8 @@ pub(super) struct ObservedState {
 /// Change of a container.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Event of the container: its action, such as `start`, with the attributes that only this action has.
+    /// Event of the container itself: its action, such as `start`, and the attributes that only this action
+    /// has. `watch` also uses it for `create` and `destroy` of networks and volumes.
     Own(String, Vec<(&'static str, String)>),
     /// Event of the network with this full name: `connect` or `disconnect`.
     Network(&'static str, String),
@@ -48,15 +49,17 @@ impl ObservedState {
     pub(super) fn new(container: &Container, predefined: Option<&str>) -> Self {
         let task = &container.task;
         let running = container.status().has_process();
-        // Clients inspect a container when it has joined a network, so it must have its address by then.
+        // Clients inspect a container as soon as they see `connect`. So a running container counts as
+        // connected to a network only once it has an address there.
         let mut networks: BTreeSet<String> =
             container.addresses().map(|address| address.network.clone()).collect();
         let requested = || task.networks.keys().filter(|name| container.shows_network(name));
         if !running {
             networks.extend(requested().cloned());
         }
-        if networks.is_empty() && requested().next().is_none() {
-            networks.extend(predefined.map(str::to_owned));
+        let is_in_cluster_network = !networks.is_empty() || requested().next().is_some();
+        if !is_in_cluster_network && let Some(predefined) = predefined {
+            networks.insert(predefined.to_owned());
         }
         ObservedState {
             running,
@@ -84,7 +87,9 @@ impl ObservedState {
         if has_exited {
             self.add_exits(before, &mut changes);
         }
-        if self.running && (has_exited || !before.running) {
+        // A container that was running before and has exited since must have been started again.
+        let has_started = self.running && (has_exited || !before.running);
+        if has_started {
             changes.extend(self.list_start());
         } else if self.running {
             let joined = self.networks.difference(&before.networks);
@@ -104,9 +109,11 @@ impl ObservedState {
     /// Adds the events of each exit since `before`. A program that fails at once may have started and exited
     /// several times between two observations.
     fn add_exits(&self, before: &ObservedState, changes: &mut Vec<Change>) {
+        // An exit without a restart does not raise the count, so there is at least one exit.
         let exits = self.restarts.saturating_sub(before.restarts).clamp(1, MAX_MISSED_RESTARTS);
         for exit in 0..exits {
             if exit == 0 && before.running {
+                // This exit ends the run that `before` has observed.
                 changes.extend(before.list_connections("disconnect"));
             } else if self.started > before.started {
                 // The start that precedes this exit was not observed.
@@ -129,7 +136,8 @@ impl ObservedState {
     }
 
     fn describe_exit(&self, before: &ObservedState) -> Change {
-        // After a restart, `started` is the time of the next start.
+        // If the container has started again since this exit, `self.started` belongs to the next run. The
+        // start of the run that has ended is then taken from `before`.
         let started = if self.started <= self.finished { self.started } else { before.started };
         let seconds = self.finished.saturating_sub(started) / 1000;
         Change::Own(

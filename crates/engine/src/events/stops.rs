@@ -24,12 +24,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct PendingStop<'a> {
     events: &'a Events,
     container: &'a Container,
+    /// Receives all events that are published after `begin_stop`.
     published: broadcast::Receiver<Arc<Event>>,
 }
 
 impl Events {
-    /// Publishes that a container is about to get a signal. Afterwards, `die` may have been published
-    /// already.
+    /// Publishes the event `kill`. Call this before the signal is sent, or `die` could be published first.
     pub(crate) fn publish_signal(&self, container: &Container, signal: i32) {
         if container.status().has_process() {
             self.publish_container("kill", container, &[("signal", signal.to_string())]);
@@ -48,7 +48,7 @@ impl Events {
 }
 
 impl PendingStop<'_> {
-    /// Returns when `stop` has been published. The program has exited.
+    /// Returns when `stop` has been published. Call this after the node has reported the exit.
     pub(crate) async fn finish_stop(mut self) {
         if self.container.status().has_process() {
             self.wait_for("stop").await;
@@ -56,26 +56,33 @@ impl PendingStop<'_> {
         self.publish_missing_stop();
     }
 
-    /// Publishes `restart`, after `start`. The program has been started again.
+    /// Waits for the event `start`, and publishes `restart`. Call this after the node has reported the new
+    /// start.
     pub(crate) async fn finish_restart(mut self) {
         self.wait_for("start").await;
         self.publish_missing_stop();
         self.events.publish_container("restart", self.container, &[]);
     }
 
+    /// Waits up to `REPORT_TIMEOUT` until the watch publishes the event `action` for this container.
     async fn wait_for(&mut self, action: &str) {
+        // Without a connection to a controller, the watch cannot publish anything.
         if !self.events.log.follows_containers.load(Ordering::Relaxed) {
             return;
         }
         let id = self.container.id();
         let waiting = async {
-            while self.published.recv().await.is_ok_and(|event| event.id != id || event.action != action) {}
+            while let Ok(event) = self.published.recv().await {
+                if event.id == id && event.action == action {
+                    break;
+                }
+            }
         };
         let _ = tokio::time::timeout(REPORT_TIMEOUT, waiting).await;
     }
 
-    /// Publishes `stop` if no exit was reported: no controller answers, or the program was waiting for its
-    /// restart.
+    /// Publishes `stop` if the watch has not done so. This happens if no controller answers, or if there was
+    /// no exit because the container was waiting for its restart.
     fn publish_missing_stop(&self) {
         if self.events.log.stopping.lock().remove(&self.container.id()) {
             self.events.publish_container("stop", self.container, &[]);
@@ -85,7 +92,8 @@ impl PendingStop<'_> {
 
 impl Drop for PendingStop<'_> {
     fn drop(&mut self) {
-        // The request has failed, so the next exit has another cause.
+        // If the container is still in the set, the request has failed or was cancelled. Its next exit then
+        // has another cause, and must not be followed by `stop`.
         self.events.log.stopping.lock().remove(&self.container.id());
     }
 }

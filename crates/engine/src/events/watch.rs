@@ -29,29 +29,32 @@ use crate::{containers::Container, engine::Scope, networks, volumes};
 /// Interval between attempts to watch while no controller responds.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of networks that are remembered for the containers that leave them. Others are read again.
+/// Largest number of entries in `Watcher::networks`. A full cache is cleared, and its networks are read again
+/// when they are needed.
 const MAX_NETWORKS: usize = 1024;
 
 /// Kinds of the objects whose changes are events.
 pub(super) const KINDS: [v1::Kind; 3] = [v1::Kind::Task, v1::Kind::Network, v1::Kind::Volume];
 
-/// Starts to watch the objects of a node, or of the whole cluster if `node` is empty. Ends when the log is
-/// dropped.
+/// Starts one tokio task for each kind, which watches the objects of a node, or of the whole cluster if
+/// `node` is empty. The tasks end when the event log is dropped.
 pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
     let scope = if node.is_empty() { Scope::Cluster } else { Scope::Node(node.to_owned()) };
     for kind in KINDS {
-        // A network is on no node before its first use. The controller sends a node only the networks that
-        // its users may see.
+        // Networks are not selected by node, because a network is on no node before its first use. The
+        // controller itself limits them to those that the node's users may see.
         let node = if kind == v1::Kind::Network { String::new() } else { node.to_owned() };
         let request = GetRequest { kind: kind.into(), node, all: true, ..GetRequest::default() };
         let watching = watch(Arc::downgrade(log), client.clone(), scope.clone(), request);
         let mut listed = log.listed_kinds.subscribe();
         tokio::spawn(async move {
+            // The condition is never true, so this only completes when its sender is dropped with the log.
+            let log_dropped = listed.wait_for(|_| false);
+            // `biased` stops the watch at once then. A further attempt would be a call in the name of a user
+            // who may have been removed.
             tokio::select! {
                 biased;
-                // The condition is never true, so this ends when the log is dropped. Stop watching at once
-                // then: a further attempt would be a call in the name of a user who may have been removed.
-                _ = listed.wait_for(|_| false) => {}
+                _ = log_dropped => {}
                 () = watching => {}
             }
         });
@@ -62,7 +65,7 @@ async fn watch(log: Weak<Log>, client: Client, scope: Scope, request: GetRequest
     let mut watcher = Watcher {
         log,
         client,
-        existing: None,
+        listed_keys: None,
         scope,
         known: HashMap::new(),
         services: HashMap::new(),
@@ -73,14 +76,14 @@ async fn watch(log: Weak<Log>, client: Client, scope: Scope, request: GetRequest
     let mut subscription = Subscription::new(&watcher.client, request).with_interval(RETRY_INTERVAL);
     loop {
         match subscription.next().await {
-            Ok(Message::Opened) => watcher.existing = Some(HashSet::new()),
+            Ok(Message::Opened) => watcher.listed_keys = Some(HashSet::new()),
             Ok(Message::Received(response)) => watcher.apply(response).await,
             Ok(Message::Closed(_)) | Err(_) => watcher.set_following(false),
         }
     }
 }
 
-/// Object whose changes are published.
+/// Container, network or volume as it was last seen. The last three fields are only set for containers.
 struct WatchedObject {
     kind: Kind,
     /// Id that clients see.
@@ -90,11 +93,12 @@ struct WatchedObject {
     observed: ObservedState,
     /// Name of a container's task, which changes when the container is renamed.
     task_name: String,
-    /// Network of a container while it is in none of the cluster.
+    /// Predefined network, such as `bridge`, that a container is in while it has joined no network of the
+    /// cluster.
     predefined_network: Option<&'static str>,
 }
 
-/// Id and attributes of a network's events.
+/// Id and attributes of a network in events, which Docker calls the actor of an event.
 #[derive(Clone)]
 struct NetworkActor {
     id: String,
@@ -114,45 +118,31 @@ impl NetworkActor {
     }
 }
 
+/// State of the watch of one kind of objects.
 struct Watcher {
     log: Weak<Log>,
     client: Client,
     scope: Scope,
-    /// Keys of the existing objects, until the stream has sent them all.
-    existing: Option<HashSet<String>>,
-    /// Objects by their ids or names in the cluster.
+    /// Keys of the objects that the present stream has sent in its initial list. `None` after the bookmark.
+    listed_keys: Option<HashSet<String>>,
+    /// Remembered objects, by the result of `key`.
     known: HashMap<String, WatchedObject>,
-    /// Services by id, while the existing tasks are listed.
+    /// All services by id. They are read once for the first list of tasks, to save one request per task.
     services: HashMap<String, Arc<v1::Service>>,
     is_for_containers: bool,
-    /// Networks of containers by full name. A container may leave a network that was removed in the meantime.
+    /// Cache of the containers' networks by full name. It is needed for the event `disconnect` from a network
+    /// that has been removed in the meantime.
     networks: HashMap<String, NetworkActor>,
     /// True once all existing objects are known. Only later changes are events.
     publishes_changes: bool,
 }
 
 impl Watcher {
-    /// Applies a message. Each stream starts with all existing objects, so that changes during an
-    /// interruption are found.
+    /// Applies one message of the watch stream.
     async fn apply(&mut self, WatchResponse { change, object, .. }: WatchResponse) {
         let object = object.and_then(|object| object.object);
         match (WatchChange::try_from(change).unwrap_or_default(), object) {
-            // A stream sends this once, after all existing objects.
-            (WatchChange::Bookmark, _) => {
-                let existing = self.existing.take().unwrap_or_default();
-                let removed = self.known.keys().filter(|key| !existing.contains(*key)).cloned();
-                for key in removed.collect::<Vec<_>>() {
-                    self.remove(&key).await;
-                }
-                self.services.clear();
-                self.set_following(true);
-                let is_first_bookmark = !self.publishes_changes;
-                self.publishes_changes = true;
-                if is_first_bookmark && let Some(log) = self.log.upgrade() {
-                    // Requests for events wait until the objects of all kinds are known.
-                    log.listed_kinds.send_modify(|count| *count += 1);
-                }
-            }
+            (WatchChange::Bookmark, _) => self.finish_initial_list().await,
             (WatchChange::Removed, Some(object)) => {
                 if let Some(key) = key(&object) {
                     self.remove(&key).await;
@@ -160,8 +150,8 @@ impl Watcher {
             }
             (_, Some(object)) => {
                 let Some(key) = key(&object) else { return };
-                if let Some(existing) = &mut self.existing {
-                    existing.insert(key.clone());
+                if let Some(listed_keys) = &mut self.listed_keys {
+                    listed_keys.insert(key.clone());
                 }
                 self.update(key, object).await;
             }
@@ -169,6 +159,27 @@ impl Watcher {
         }
     }
 
+    /// Handles the bookmark, which a stream sends once, after all existing objects.
+    async fn finish_initial_list(&mut self) {
+        // A remembered object that is missing from the list was removed while the watch was interrupted.
+        let listed_keys = self.listed_keys.take().unwrap_or_default();
+        let removed: Vec<String> =
+            self.known.keys().filter(|key| !listed_keys.contains(*key)).cloned().collect();
+        for key in removed {
+            self.remove(&key).await;
+        }
+        self.services.clear();
+        self.set_following(true);
+        let is_first_bookmark = !self.publishes_changes;
+        self.publishes_changes = true;
+        if is_first_bookmark && let Some(log) = self.log.upgrade() {
+            // `Events::wait_until_listed` waits until this count includes all kinds.
+            log.listed_kinds.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Records whether the watch of containers is connected. The module `stops` waits for its events only if
+    /// it is.
     fn set_following(&self, is_following: bool) {
         if self.is_for_containers
             && let Some(log) = self.log.upgrade()
@@ -186,14 +197,10 @@ impl Watcher {
             }
             Object::Volume(volume) if !volume.removing => {
                 let name = volumes::shown_name(&volume, &self.scope).to_owned();
-                self.add(
-                    key,
-                    Kind::Volume,
-                    name,
-                    [("driver".to_owned(), volumes::find_driver(&volume).to_owned())].into(),
-                )
-                .await;
+                let driver = volumes::find_driver(&volume).to_owned();
+                self.add(key, Kind::Volume, name, [("driver".to_owned(), driver)].into()).await;
             }
+            // For clients, a volume is gone as soon as its removal has begun.
             Object::Volume(_) => self.remove(&key).await,
             _ => {}
         }
@@ -217,7 +224,8 @@ impl Watcher {
     }
 
     async fn update_container(&mut self, key: String, task: v1::Task) {
-        // A task of a service that waits for a node has no container yet.
+        // A task of a service that waits for a node has no container yet. A standalone container, for which
+        // `task.container` is set, exists even without a node.
         if task.node_id.is_empty() && task.container.is_none() {
             return;
         }
@@ -246,7 +254,7 @@ impl Watcher {
 
     /// Returns the service of a task, or an empty one if it was removed in the meantime.
     async fn find_service(&mut self, task: &v1::Task) -> Arc<v1::Service> {
-        // All existing tasks are known already, so only the service of the new task is needed.
+        // After the first list, tasks arrive one by one, so only the service of this task is read.
         if self.publishes_changes {
             let found = self.read_services(vec![task.service_id.clone()]).await;
             return found.into_iter().next().unwrap_or_default();
@@ -258,6 +266,8 @@ impl Watcher {
         self.services.get(&task.service_id).cloned().unwrap_or_default()
     }
 
+    /// Reads the services with these names or ids, or all services if `names` is empty. An error gives an
+    /// empty list.
     async fn read_services(&mut self, names: Vec<String>) -> Vec<Arc<v1::Service>> {
         let request =
             GetRequest { kind: v1::Kind::Service.into(), names, brief: true, ..GetRequest::default() };
@@ -271,7 +281,8 @@ impl Watcher {
             let driver = if name == "none" { "null" } else { name };
             return Some(NetworkActor::new(networks::id_of_predefined(name), name, driver));
         }
-        // The name may belong to a new network when the next container joins it.
+        // For `connect`, the network is always read again: a new network may have taken the name of the
+        // cached one.
         if action == "connect" || !self.networks.contains_key(name) {
             let request = GetRequest {
                 kind: v1::Kind::Network.into(),
@@ -306,10 +317,13 @@ impl Watcher {
         let Some(log) = self.log.upgrade() else { return };
         for change in changes {
             match change {
-                Change::Own(action, own) => {
+                Change::Own(action, extra_attributes) => {
                     let mut attributes = known.attributes.clone();
-                    attributes.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
+                    attributes
+                        .extend(extra_attributes.into_iter().map(|(name, value)| (name.to_owned(), value)));
                     log.publish(known.kind, &action, known.id.clone(), attributes);
+                    // A client of this endpoint has asked for the stop, and expects `stop` right after `die`
+                    // (see `stops`).
                     if action == "die" && log.stopping.lock().remove(&known.id) {
                         log.publish(known.kind, "stop", known.id.clone(), known.attributes.clone());
                     }

@@ -53,8 +53,9 @@ impl ExecRequest {
         self.cmd.as_deref().unwrap_or_default()
     }
 
-    /// Converts the request. `console_size` replaces the size of the terminal if it is not empty, and
-    /// `has_client` is false if no client is connected to the command.
+    /// Returns the request with which the node starts the command. `console_size` comes from the client's
+    /// request to start it, and has priority over the size at the creation. `has_client` is false for a
+    /// detached command.
     pub(super) fn to_exec(&self, id: &str, console_size: &[u32], has_client: bool) -> v1::Exec {
         let size = match (console_size, self.console_size.as_slice()) {
             ([rows, columns], _) | (_, [rows, columns]) => {
@@ -64,14 +65,16 @@ impl ExecRequest {
         };
         v1::Exec {
             command: self.command_line().to_vec(),
-            // A variable without a value would remove one of the container, which Wharf does not support.
+            // In Docker, a name without `=` unsets a variable of the container. Wharf does not support that,
+            // so such entries are dropped.
             env: self.env.iter().flatten().filter(|variable| variable.contains('=')).cloned().collect(),
             user: non_empty(&self.user),
             working_dir: non_empty(&self.working_dir),
             input: self.attach_stdin && has_client,
             tty: self.tty,
             size: size.filter(|size| size.rows > 0 && size.columns > 0),
-            // The engine reads the output in any case, because it needs the exit code.
+            // Even for a detached command, this endpoint stays connected to the node, because it needs the
+            // exit code.
             detach: false,
             privileged: self.privileged,
             id: id.to_owned(),
@@ -183,6 +186,7 @@ impl Command {
         })
     }
 
+    /// Returns whether the command must still be kept. `Execs::add` removes the others.
     fn is_needed(&self) -> bool {
         match *self.progress.borrow() {
             Progress::Created(at) => at.elapsed() < UNUSED_TTL,
@@ -211,7 +215,7 @@ impl Execs {
     /// Finds a command by its id or a prefix of it.
     ///
     /// # Errors
-    /// 404 if there is none.
+    /// 404 if no command matches, or several have the prefix.
     pub(super) fn find(&self, id: &str) -> Result<Arc<Command>, ApiError> {
         let commands = self.0.lock();
         if let Some(command) = commands.get(id) {

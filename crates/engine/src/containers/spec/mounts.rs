@@ -1,4 +1,8 @@
-//! Converts the mounts in requests of Docker's API: bind mounts, volumes and file systems in memory.
+//! Converts the mounts in requests of Docker's API: bind mounts, volumes and tmpfs.
+//!
+//! An anonymous volume is one that the request does not name. Normally it gets a random name here, and is
+//! created before the container. A mount whose volume has no name at all is different: that volume belongs to
+//! the task, and is removed with it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,13 +24,15 @@ use crate::{
 };
 
 const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
-/// Options of a tmpfs that every mount has, or that are a field of the mount.
+/// Options of a tmpfs that are not passed on: every tmpfs has them by default, or `Mount::read_only`
+/// expresses them.
 const COMMON_OPTIONS: [&str; 6] = ["defaults", "rw", "ro", "noexec", "nosuid", "nodev"];
 
 /// Largest number of volumes that a request creates.
 const MAX_NEW_VOLUMES: usize = 100;
 
-/// Returns the containers in `VolumesFrom`, and whether their volumes are read-only.
+/// Returns the name of each container in `VolumesFrom`, and whether its volumes are read-only: `db:ro` gives
+/// `("db", true)`.
 pub(in crate::containers) fn parse_volumes_from(host: &HostConfig) -> impl Iterator<Item = (&str, bool)> {
     host.volumes_from.iter().flatten().map(|text| match text.split_once(':') {
         Some((name, mode)) => (name, mode.split(',').any(|flag| flag == "ro")),
@@ -41,8 +47,14 @@ pub(super) struct Mounts {
     pub(super) volumes: BTreeMap<String, v1::VolumeSpec>,
 }
 
-/// Returns all mounts of the container. Adds the services of containers whose volumes it uses to `beside`:
-/// they must be on the same node.
+/// Returns all mounts of the container. They come from these fields, in this order:
+///
+/// 1. `Binds` (`-v`), `Mounts` (`--mount`) and `Tmpfs`. Two of them with the same target are an error.
+/// 2. `VolumesFrom`: the mounts of other containers, for targets that are still free.
+/// 3. `Config.Volumes`, which includes the image's volumes: anonymous volumes, for targets that are still
+///    free.
+///
+/// The containers in `VolumesFrom` must be on the same node, so their services are added to `beside`.
 pub(super) fn convert_mounts(
     definition: &Definition,
     references: &References<'_>,
@@ -51,10 +63,11 @@ pub(super) fn convert_mounts(
     let config = &definition.config;
     let host = &definition.host_config;
     let mut new_volumes = find_defined_volumes(host.mounts.iter().flatten())?;
-    // The volumes of a container that is removed after its exit are removed together with its task, and need
-    // no name. Only volumes with a name can have a plugin.
+    // Empty for the driver `local`.
     let plugin = volumes::find_plugin(&host.volume_driver);
     let mut name_anonymous_volume = || {
+        // With `--rm`, the volume is to be removed together with the task, so it stays without a name. That
+        // is not possible with a plugin, which only named volumes can have.
         if host.auto_remove && plugin.is_empty() {
             return None;
         }
@@ -66,7 +79,8 @@ pub(super) fn convert_mounts(
     for bind in host.binds.iter().flatten() {
         mounts.push(parse_bind(bind, references.socket, &mut name_anonymous_volume)?);
     }
-    // As in Docker, `VolumeDriver` does not apply to `Mounts` and `VolumesFrom`.
+    // As in Docker, `VolumeDriver` applies to `Binds` and `Config.Volumes`, but not to `Mounts` and
+    // `VolumesFrom`.
     let mut volumes_with_driver: Vec<String> = mounts.iter().filter_map(find_volume_name).collect();
     for mount in host.mounts.iter().flatten() {
         mounts.push(convert_mount(mount, references.socket, &mut name_anonymous_volume)?);
@@ -75,22 +89,17 @@ pub(super) fn convert_mounts(
         mounts.push(new_mount(target, has_flag(options, "ro"), Kind::Tmpfs(parse_tmpfs(options)?))?);
     }
     let mut targets = BTreeSet::new();
-    if let Some(mount) = mounts.iter().find(|mount| !targets.insert(mount.target.clone())) {
-        return Err(ApiError::invalid(format!("Duplicate mount point: {}", mount.target)));
-    }
-    // Volumes of other containers and of the image do not replace mounts that the request defines.
-    for (name, read_only) in parse_volumes_from(host) {
-        let other = references.container(name)?;
-        beside.insert(other.service.name.clone());
-        for mount in &other.spec().mounts {
-            if can_be_shared(mount) && targets.insert(mount.target.clone()) {
-                mounts.push(v1::Mount { read_only: mount.read_only || read_only, ..mount.clone() });
-            }
+    for mount in &mounts {
+        if !targets.insert(mount.target.clone()) {
+            return Err(ApiError::invalid(format!("Duplicate mount point: {}", mount.target)));
         }
     }
+    mounts.extend(convert_volumes_from(host, references, &mut targets, beside)?);
     for target in config.volumes.iter().flat_map(|volumes| volumes.keys()) {
         let read_only = false;
         let mut mount = new_mount(target, read_only, Kind::Volume(v1::VolumeMount::default()))?;
+        // `new_mount` has normalized the target. The volume is named only if the target is free, because
+        // naming it also requests its creation.
         if targets.insert(mount.target.clone()) {
             mount.kind = Some(Kind::Volume(v1::VolumeMount {
                 name: name_anonymous_volume(),
@@ -111,6 +120,27 @@ pub(super) fn convert_mounts(
         )));
     }
     Ok(Mounts { mounts, volumes: new_volumes })
+}
+
+/// Returns the mounts that a container gets from the containers in `VolumesFrom`. Skips the mounts whose
+/// target is in `targets` already, and adds the other targets to it.
+fn convert_volumes_from(
+    host: &HostConfig,
+    references: &References<'_>,
+    targets: &mut BTreeSet<String>,
+    beside: &mut BTreeSet<String>,
+) -> Result<Vec<v1::Mount>, ApiError> {
+    let mut mounts = Vec::new();
+    for (name, read_only) in parse_volumes_from(host) {
+        let other = references.container(name)?;
+        beside.insert(other.service.name.clone());
+        for mount in &other.spec().mounts {
+            if can_be_shared(mount) && targets.insert(mount.target.clone()) {
+                mounts.push(v1::Mount { read_only: mount.read_only || read_only, ..mount.clone() });
+            }
+        }
+    }
+    Ok(mounts)
 }
 
 /// Returns whether another container gets this mount with `VolumesFrom`.
@@ -159,7 +189,9 @@ pub(crate) fn find_defined_volumes<'a>(
     Ok(volumes)
 }
 
-/// Parses `SOURCE:TARGET:OPTIONS`, as in `docker run -v`.
+/// Parses `[SOURCE:]TARGET[:OPTIONS]`, as in `docker run -v`. An absolute source is a bind mount, any other
+/// source is the name of a volume, and no source means an anonymous volume. The parameters are as in
+/// `convert_mount`.
 fn parse_bind(
     text: &str,
     socket: &str,
@@ -241,24 +273,33 @@ pub(crate) fn convert_mount(
     new_mount(&mount.target, mount.read_only, kind)
 }
 
-/// Returns the keyword for the treatment of mounts below the source, as from
-/// `docker run --mount bind-recursive=…`.
+/// Returns what happens to the file systems that are mounted below the source of a bind mount, as a value of
+/// `docker run --mount bind-recursive=…`. An empty string is the default: they are included.
 fn find_recursion(options: &BindOptions, read_only: bool) -> Result<&'static str, ApiError> {
-    let BindOptions { non_recursive, read_only_non_recursive, read_only_force_recursive, .. } = options;
-    let conflict = match (read_only_non_recursive, read_only_force_recursive) {
-        (true, _) if !read_only => "!ReadOnly && BindOptions.ReadOnlyNonRecursive",
-        (_, true) if !read_only => "!ReadOnly && BindOptions.ReadOnlyForceRecursive",
-        (true, true) => "ReadOnlyNonRecursive && BindOptions.ReadOnlyForceRecursive",
-        _ if *non_recursive => return Ok("disabled"),
-        (true, false) => return Ok("writable"),
-        (false, true) => return Ok("readonly"),
-        (false, false) => return Ok(""),
+    let conflict = |fields: &str| {
+        ApiError::invalid(format!("invalid mount config for type \"bind\": mount options conflict: {fields}"))
     };
-    Err(ApiError::invalid(format!(
-        "invalid mount config for type \"bind\": mount options conflict: {conflict}"
-    )))
+    if options.read_only_non_recursive && !read_only {
+        return Err(conflict("!ReadOnly && BindOptions.ReadOnlyNonRecursive"));
+    }
+    if options.read_only_force_recursive && !read_only {
+        return Err(conflict("!ReadOnly && BindOptions.ReadOnlyForceRecursive"));
+    }
+    if options.read_only_non_recursive && options.read_only_force_recursive {
+        return Err(conflict("ReadOnlyNonRecursive && BindOptions.ReadOnlyForceRecursive"));
+    }
+    if options.non_recursive {
+        Ok("disabled")
+    } else if options.read_only_non_recursive {
+        Ok("writable")
+    } else if options.read_only_force_recursive {
+        Ok("readonly")
+    } else {
+        Ok("")
+    }
 }
 
+/// Creates a mount with a checked and normalized target: `/data/./x/` becomes `/data/x`.
 fn new_mount(target: &str, read_only: bool, kind: Kind) -> Result<v1::Mount, ApiError> {
     let parts: Vec<&str> = target.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if !target.starts_with('/') || parts.contains(&"..") {
@@ -268,7 +309,8 @@ fn new_mount(target: &str, read_only: bool, kind: Kind) -> Result<v1::Mount, Api
     Ok(v1::Mount { target: format!("/{}", parts.join("/")), read_only, kind: Some(kind) })
 }
 
-/// Returns a bind mount. Docker's socket is replaced by a socket of this endpoint.
+/// Returns a bind mount. If the source is Docker's socket, it is replaced by `socket`, which serves this
+/// endpoint. A missing socket must not be created as a directory, so `create_host_path` does not apply to it.
 fn create_bind_mount(
     source: &str,
     socket: &str,
@@ -286,8 +328,8 @@ fn create_bind_mount(
 }
 
 fn check_volume_name(name: &str) -> Result<String, ApiError> {
-    // Volumes of a node's users have names such as `data@a1` in the cluster, which rejects new names of this
-    // form.
+    // `SEPARATOR` (`@`) is accepted, so that clients can mount a volume that was created at a node's socket:
+    // it is called `data@a1` in the cluster. The controllers reject new volumes with such a name.
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | SEPARATOR);
     if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_valid) {
         return Ok(name.to_owned());
@@ -308,7 +350,7 @@ fn parse_tmpfs(text: &str) -> Result<v1::TmpfsMount, ApiError> {
     for option in text.split(',').filter(|option| !option.is_empty()) {
         let invalid = || ApiError::invalid(format!("invalid tmpfs option {option:?}"));
         match option.split_once('=') {
-            // A share of the memory, such as 50%, is an option of the kernel.
+            // A percentage of the memory, such as 50%, is left to the kernel: the last arm passes it on.
             Some(("size", size)) if !size.ends_with('%') => {
                 tmpfs.size = Some(parse_bytes(size).map_err(|_| invalid())?);
             }

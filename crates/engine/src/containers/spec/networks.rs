@@ -1,4 +1,8 @@
-//! Networks of a container, its names there, and its own host names.
+//! Converts the network settings of a container: its network mode, the networks that it joins, and its
+//! additional entries in `/etc/hosts`.
+//!
+//! A request names networks in two places: `NetworkMode` can be one network, and `Definition::networks` has
+//! the settings for each network, which Docker calls an endpoint.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -14,8 +18,8 @@ use crate::{
     error::ApiError,
 };
 
-/// Start of the names of driver options with a meaning in Docker. Its drivers ignore all others, as Wharf
-/// does.
+/// Prefix of the driver options that have a meaning in Docker. Wharf does not support them and rejects them.
+/// All other options are ignored, as in Docker.
 const DOCKER_OPTIONS: &str = "com.docker.network.";
 
 /// Returns whether every node has the network of this name. An empty name and `default` mean `bridge`.
@@ -23,9 +27,10 @@ pub(in crate::containers) fn is_predefined(name: &str) -> bool {
     matches!(name, "" | "default" | "bridge" | "host" | "none")
 }
 
-/// Returns the names and ids of the cluster's networks that a request uses.
+/// Returns the user-defined networks that a request uses, by the names or ids that it has for them.
 pub(in crate::containers) fn requested_networks(definition: &Definition) -> BTreeSet<&str> {
     let mode = definition.host_config.network_mode.as_str();
+    // Any mode except `container:NAME` is the name of a network.
     let selected = Some(mode).filter(|mode| parse_namespace_owner(mode).is_none());
     let names = definition.networks.keys().map(String::as_str).chain(selected);
     names.filter(|name| !is_predefined(name)).collect()
@@ -49,20 +54,23 @@ pub(super) fn set_networks(
             if let Some(owner) = parse_namespace_owner(mode) {
                 container.network_mode = share_namespace(references.container(owner)?, beside)?;
             } else {
-                // In Wharf's spec, this mode means that the container has addresses of its own, also in other
-                // networks.
+                // In Wharf's spec, `bridge` means that the container has its own network namespace. So it is
+                // also the mode of a container in user-defined networks.
                 "bridge".clone_into(&mut container.network_mode);
                 join_networks(container, definition, references)?;
             }
         }
     }
-    let has_own_hosts = host.extra_hosts.as_ref().is_some_and(|hosts| !hosts.is_empty());
-    if container.network_mode.starts_with("service:") && (has_own_hosts || !host.port_bindings.is_empty()) {
+    let has_extra_hosts = host.extra_hosts.as_ref().is_some_and(|hosts| !hosts.is_empty());
+    // `share_namespace` returns `service:NAME`.
+    let shares_network = container.network_mode.starts_with("service:");
+    if shares_network && (has_extra_hosts || !host.port_bindings.is_empty()) {
         return Err(ApiError::invalid(
             "conflicting options: port publishing and custom host-to-IP mapping cannot be used with the container type \
              network mode",
         ));
     }
+    // An entry is `NAME:ADDRESS` or `NAME=ADDRESS`. An IPv6 address may be in brackets.
     for entry in host.extra_hosts.iter().flatten() {
         let (name, address) = entry
             .split_once([':', '='])
@@ -74,6 +82,7 @@ pub(super) fn set_networks(
     add_links(container, definition, references, beside)
 }
 
+/// Adds the user-defined networks of a request to the spec, and sets the MAC address if an endpoint has one.
 fn join_networks(
     container: &mut v1::ContainerSpec,
     definition: &Definition,
@@ -82,7 +91,8 @@ fn join_networks(
     for name in requested_networks(definition) {
         let full_name = references.networks.get(name);
         let full_name = full_name.ok_or_else(|| ApiError::not_found(format!("network {name} not found")))?;
-        // The mode and the settings may name the same network by name and by id.
+        // The mode may name a network by its id and the endpoint by its name, or the reverse. The network is
+        // then visited twice, and the visit without an endpoint must keep the settings.
         let joined = container.networks.entry(full_name.clone()).or_default();
         let Some(endpoint) = definition.networks.get(name) else { continue };
         *joined = convert_endpoint(name, endpoint)?;
@@ -90,17 +100,24 @@ fn join_networks(
             container.mac_address = Some(endpoint.mac_address.clone());
         }
     }
-    // As in Docker, the settings for `default` have no effect. `docker run --ip` sends them if it names no
-    // network.
-    let predefined = definition.networks.iter().filter(|(name, _)| is_predefined(name) && *name != "default");
-    // Since version 1.44, clients send the hardware address only in these settings.
+    // Since API version 1.44, clients send the MAC address for the default network only in its endpoint.
     if container.mac_address.is_none() {
-        let mut default = ["default", "bridge"].into_iter().filter_map(|name| definition.networks.get(name));
-        container.mac_address = default.find_map(|endpoint| super::non_empty(&endpoint.mac_address));
+        let mut default_endpoints =
+            ["default", "bridge"].into_iter().filter_map(|name| definition.networks.get(name));
+        container.mac_address =
+            default_endpoints.find_map(|endpoint| super::non_empty(&endpoint.mac_address));
     }
+    check_predefined_endpoints(definition)
+}
+
+/// Rejects aliases, fixed addresses and other settings in predefined networks.
+fn check_predefined_endpoints(definition: &Definition) -> Result<(), ApiError> {
+    // `docker run --ip` without `--network` sends its settings for `default`. Docker ignores them, so they
+    // are not rejected here either.
+    let predefined = definition.networks.iter().filter(|(name, _)| is_predefined(name) && *name != "default");
     for (name, endpoint) in predefined {
-        let is_simple = convert_endpoint(name, endpoint)? == v1::NetworkUse::default();
-        if !is_simple {
+        let has_settings = convert_endpoint(name, endpoint)? != v1::NetworkUse::default();
+        if has_settings {
             return Err(ApiError::invalid(format!(
                 "network {name}: aliases and fixed addresses are only supported for user-defined networks"
             )));

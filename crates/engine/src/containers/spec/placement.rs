@@ -10,8 +10,8 @@ use crate::{containers::request::Config, engine::Scope, error::ApiError, local_n
 const CONSTRAINTS_LABEL: &str = "wharf.constraints";
 /// Label whose value `spread` allows the containers of a Compose project to be on different nodes.
 const PLACEMENT_LABEL: &str = "wharf.placement";
-/// Label that GitLab's runner gives to all containers of a job. Some connect to others by their address on
-/// the node.
+/// Label that GitLab's runner gives to all containers of a CI job. Some of them connect to others by their
+/// address on the node, so they should share a node.
 const GITLAB_JOB_LABEL: &str = "com.gitlab.gitlab-runner.job.id";
 /// Prefix of a variable with a constraint, as in classic Swarm: `constraint:node==a1`.
 const CONSTRAINT_VARIABLE: &str = "constraint:";
@@ -43,8 +43,9 @@ fn convert_constraint(text: &str) -> String {
     }
 }
 
-/// Returns the label of the Compose project or of the job, so that its containers are on the same node if
-/// possible. Returns an empty text if there is none, or its containers may be on different nodes.
+/// Returns the label (`KEY=VALUE`) that a container shares with the rest of its Compose project or CI job.
+/// The scheduler prefers a node that has containers with this label. Returns an empty string if there is no
+/// such preference.
 pub(super) fn find_project_label(config: &Config, scope: &Scope) -> String {
     let may_spread = config.labels.get(PLACEMENT_LABEL).is_some_and(|value| value == "spread");
     if *scope != Scope::Cluster || may_spread {
