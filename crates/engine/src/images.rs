@@ -1,5 +1,9 @@
 //! Docker's API for images. The endpoint of a node has the images that are stored on this node. The endpoint
 //! of the cluster has the images in one of the cluster's registries, from which all nodes can pull.
+//!
+//! In both cases a node does the work. An action is a request to that node, such as a pull or a list, and the
+//! node answers with a stream of replies. This file has the routes, the functions that start actions, and the
+//! conversions of image names.
 
 mod archives;
 mod build;
@@ -119,8 +123,8 @@ async fn select_image_registry(engine: &Engine) -> Result<Option<String>, ApiErr
 /// Starts an action on images. A node's endpoint runs it on this node, and the cluster's endpoint on any
 /// node.
 pub(crate) async fn start_action(engine: &Engine, what: image_action::What) -> Result<Session, ApiError> {
+    // These actions need no stored images, so they also work if the cluster has no registry for its images.
     let registry = match what {
-        // These actions concern no stored images.
         image_action::What::Check(_) | image_action::What::Find(_) | image_action::What::PruneBuilds(_) => {
             None
         }
@@ -174,15 +178,22 @@ pub(crate) async fn find_if_stored(engine: &Engine, name: &str) -> Result<Option
     }
 }
 
-/// Returns the image that the cluster stores under a name without a registry, such as a locally built
-/// `web:1`. Such a name is ambiguous, because it also refers to Docker Hub. Returns `None` if the image was
-/// pulled from there.
-async fn find_own_image(engine: &Engine, name: &str) -> Result<Option<ImageDetails>, ApiError> {
+/// Returns the image that the cluster's endpoint stores under a name that also refers to Docker Hub, such as
+/// a locally built `web:1`. Returns `None` in these cases:
+///
+/// * This is the endpoint of a node.
+/// * The name has a registry or a digest, so it is not ambiguous.
+/// * No such image is stored, or the stored image was pulled from Docker Hub.
+async fn find_image_shadowing_docker_hub(
+    engine: &Engine,
+    name: &str,
+) -> Result<Option<ImageDetails>, ApiError> {
     if engine.scope != Scope::Cluster || explicit_registry(name).is_some() || name.contains('@') {
         return Ok(None);
     }
     let Some(image) = find_if_stored(engine, name).await? else { return Ok(None) };
-    // A pull also stores the name with a digest.
+    // A pull also stores the name `REPOSITORY@DIGEST`, which shows where the image came from. Only a search
+    // by id returns all such names.
     let digests = find(engine, &image.id).await?.digests;
     let short = short_name(&full_name(name));
     let (repository, _) = split_tag(&short);
@@ -266,8 +277,8 @@ fn has_tag(name: &str) -> bool {
 }
 
 async fn prune_builds(engine: &Arc<Engine>, call: &Call) -> Reply {
-    // The whole cache is deleted, whatever its age. `docker system prune` also sends its filters for labels,
-    // which Docker ignores here.
+    // The filters are accepted but ignored: the whole cache is deleted, whatever its age. The filters for
+    // labels come from `docker system prune`, and Docker ignores them here, too.
     Filters::of(call)?.check(&["until", "unused-for", "label", "label!"])?;
     let reclaimed = delete_build_cache(engine).await.map_err(|error| match error.status {
         StatusCode::FORBIDDEN => {
@@ -287,16 +298,17 @@ pub(crate) async fn delete_build_cache(engine: &Engine) -> Result<u64, ApiError>
     }
 }
 
-/// Describes an image in its registry.
+/// `GET /distribution/{name}/json`: describes an image in its registry, without pulling it.
 async fn inspect_remote(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
-    let own = find_own_image(engine, name).await?;
+    let stored_image = find_image_shadowing_docker_hub(engine, name).await?;
     let request = FindImage { name: name.to_owned(), login: Credentials::of(call).into_login() };
     let ImageReply::Found(found) = ask_node(engine, image_action::What::Find(request)).await? else {
         return Err(ApiError::internal("the node did not describe the image"));
     };
-    // `docker service create` pins the name to the digest in this response, so the service would run Docker
-    // Hub's unrelated image. After an error, the client sends the name without a digest.
-    if own.is_some_and(|own| own.manifest != found.digest) {
+    // The cluster has its own image with this name, and Docker Hub has a different one. `docker service
+    // create` pins the name to the digest in this response, so the service would run the unrelated image from
+    // Docker Hub. The request therefore fails, and the client then sends the name without a digest.
+    if stored_image.is_some_and(|stored_image| stored_image.manifest != found.digest) {
         return Err(ApiError::not_found(format!(
             "{name} is an image of this cluster, and Docker Hub has another one with this name: for that one, write {}",
             full_name(name)
@@ -315,12 +327,17 @@ async fn inspect_remote(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
     reply::json(StatusCode::OK, &json!({ "Descriptor": descriptor, "Platforms": platforms }))
 }
 
-/// Container with the id of its image, which is parsed from the container's record.
-pub(crate) type ImageUser<'a> = (&'a containers::Container, String);
+/// Container with the id of its image. The id is empty unless a client of Docker has created the container.
+pub(crate) struct ImageUser<'a> {
+    container: &'a containers::Container,
+    image_id: String,
+}
 
 /// Returns the containers with the ids of their images.
 pub(crate) fn list_image_users(all: &[containers::Container]) -> Vec<ImageUser<'_>> {
-    all.iter().map(|container| (container, container.summary().image_id.clone())).collect()
+    all.iter()
+        .map(|container| ImageUser { container, image_id: container.summary().image_id.clone() })
+        .collect()
 }
 
 /// Returns the containers that use an image.
@@ -328,12 +345,12 @@ pub(crate) fn find_containers_using<'a>(
     image: &'a ImageDetails,
     users: &'a [ImageUser<'a>],
 ) -> impl Iterator<Item = &'a containers::Container> {
-    // The spec of a container names the manifest. Only standalone containers also store the image's id, which
-    // is the digest of the configuration.
-    let uses_image = |(container, id): &&ImageUser<'_>| {
-        container.spec().image.ends_with(&image.manifest) || *id == image.id
+    // An image has two digests. The spec of a container ends with the digest of the manifest. Standalone
+    // containers also store the image's id, which is the digest of the configuration.
+    let uses_image = |user: &&ImageUser<'_>| {
+        user.container.spec().image.ends_with(&image.manifest) || user.image_id == image.id
     };
-    users.iter().filter(uses_image).map(|(container, _)| *container)
+    users.iter().filter(uses_image).map(|user| user.container)
 }
 
 #[cfg(test)]

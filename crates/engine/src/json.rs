@@ -65,10 +65,12 @@ macro_rules! omit_defaults {
 }
 pub(crate) use omit_defaults;
 
-/// JSON value that is deserialized as by Go.
+/// Wraps a parsed JSON value as a serde deserializer with Go's rules. Nested values are wrapped again, so
+/// that the rules apply on all levels.
 struct GoValue(Value);
 
-/// Implements methods that read `null` as a default value.
+/// Implements methods of `Deserializer` that read `null` as a default value. `deserialize_bool =>
+/// visit_bool(false)` reads `null` as `false`, and passes other values to `serde_json`.
 macro_rules! default_for_null {
     ($($method:ident => $visit:ident($default:expr)),+ $(,)?) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -181,13 +183,14 @@ struct Fields {
 }
 
 impl Fields {
-    /// Returns the fields of a map, whose names are data.
+    /// Returns all fields unchanged. This is for maps such as labels, whose keys must keep their case.
     fn all(values: Map<String, Value>) -> Self {
         let fields: Vec<_> = values.into_iter().map(|(name, value)| (Cow::Owned(name), value)).collect();
         Fields { fields: fields.into_iter(), current: None }
     }
 
-    /// Returns the fields of a structure. Fields that are `null` are omitted.
+    /// Returns the fields of a struct under the `names` that it expects. A key matches in any case, but the
+    /// exact spelling has priority. Unknown fields and fields that are `null` are omitted.
     fn named(mut values: Map<String, Value>, names: &'static [&'static str]) -> Self {
         let mut fields = Vec::new();
         for name in names {

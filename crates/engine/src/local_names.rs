@@ -32,7 +32,9 @@ impl Scope {
 pub(crate) fn mark_project(name: &str, is_node: bool, labels: &mut BTreeMap<String, String>) {
     let Some(project) = labels.get_mut(PROJECT_LABEL) else { return };
     match creating_node(name) {
+        // Created at a node's socket, and shown at the cluster's endpoint.
         Some(node) if !is_node => *project = format!("{project}@{node}"),
+        // Created at the cluster's endpoint, and shown at a node's socket.
         None if is_node => project.push_str("@cluster"),
         _ => {}
     }

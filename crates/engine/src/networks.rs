@@ -1,4 +1,12 @@
-//! Networks: the networks of the cluster, and `bridge`, `host` and `none`, which every node has.
+//! Docker's API for networks: all routes below `/networks`. There are three kinds of networks:
+//!
+//! * Predefined networks: `bridge`, `host` and `none`. Every node has them, and the cluster does not store
+//!   them.
+//! * Node networks, which were created at the socket of a node. The cluster stores `net` as `net@NODE`, and
+//!   that node's socket shows it as `net`.
+//! * Cluster-wide networks, whose names have no node.
+//!
+//! The cluster lists the members of a network as services. A standalone container is a service with one task.
 
 mod describe;
 mod settings;
@@ -37,8 +45,9 @@ use settings::CreateRequest;
 
 /// Networks that every node has.
 const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
-/// Longest time in which a new network must become readable, and the interval between attempts.
+/// Longest time in which a new network must become readable.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between the attempts to read it.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 const LIST_FILTERS: [&str; 8] = ["dangling", "driver", "id", "label", "label!", "name", "scope", "type"];
 
@@ -64,8 +73,8 @@ pub(crate) fn id_of(network: &v1::Network) -> String {
     ids::network_id(&network.name, network.vni, network.created)
 }
 
-/// Returns the name that clients of an endpoint see for a network of the cluster. A node's socket shows only
-/// networks of its own users with a node in their names.
+/// Returns the name that clients of an endpoint see for a network. A node's socket removes `@NODE`. This is
+/// not ambiguous, because it never shows the node networks of other nodes.
 pub(crate) fn shown_name<'a>(network: &'a v1::Network, scope: &Scope) -> &'a str {
     match scope {
         Scope::Node(_) => local_name(&network.name),
@@ -75,7 +84,7 @@ pub(crate) fn shown_name<'a>(network: &'a v1::Network, scope: &Scope) -> &'a str
 
 /// Returns the id of a network that every node has.
 pub(crate) fn id_of_predefined(name: &str) -> String {
-    // Lists need this id for almost every container.
+    // Lists need this id for almost every container, so it is computed only once.
     static BRIDGE: LazyLock<String> = LazyLock::new(|| ids::network_id("bridge", 0, 0));
     if name == "bridge" { BRIDGE.clone() } else { ids::network_id(name, 0, 0) }
 }
@@ -98,25 +107,31 @@ pub(crate) fn find_predefined(text: &str) -> Option<&'static str> {
 }
 
 /// Reads the networks that users of the endpoint can name. A node's socket hides two kinds of cluster-wide
-/// networks: those with the same name as a network that the node's users have created, and those of Compose
-/// projects at the cluster's endpoint, which are only for the project's containers.
+/// networks:
+///
+/// * a network `net` if there is also a node network `net@NODE`, which is shown under the same name
+/// * the networks of Compose projects, which are only for the containers of those projects
 async fn read_usable(engine: &Engine) -> Result<Vec<v1::Network>, ApiError> {
     let mut networks = read(engine).await?;
-    if engine.scope != Scope::Cluster {
-        let is_own = |name: &str| creating_node(name).is_some();
-        let own: BTreeSet<String> = networks
-            .iter()
-            .filter(|network| is_own(&network.name))
-            .map(|network| local_name(&network.name).to_owned())
-            .collect();
-        let has_project = |network: &v1::Network| {
-            network.spec.as_ref().is_some_and(|spec| spec.labels.contains_key(PROJECT_LABEL))
-        };
-        networks.retain(|network| {
-            is_own(&network.name) || (!own.contains(&network.name) && !has_project(network))
-        });
+    if engine.scope == Scope::Cluster {
+        return Ok(networks);
     }
+    let shadowed_names: BTreeSet<String> = networks
+        .iter()
+        .filter(|network| is_node_network(network))
+        .map(|network| local_name(&network.name).to_owned())
+        .collect();
+    let has_project = |network: &v1::Network| {
+        network.spec.as_ref().is_some_and(|spec| spec.labels.contains_key(PROJECT_LABEL))
+    };
+    let is_hidden = |network: &v1::Network| shadowed_names.contains(&network.name) || has_project(network);
+    networks.retain(|network| is_node_network(network) || !is_hidden(network));
     Ok(networks)
+}
+
+/// Returns whether a network was created at the socket of a node.
+fn is_node_network(network: &v1::Network) -> bool {
+    creating_node(&network.name).is_some()
 }
 
 /// Reads the networks of the cluster.
@@ -134,7 +149,8 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let mut described = describe::predefined(engine).await;
     let networks = read_usable(engine).await?;
     let stopped = if dangling.is_some() { list_stopped(engine).await? } else { BTreeSet::new() };
-    let unused: Vec<String> =
+    // The filter `dangling` selects the unused networks. Predefined networks are never among them.
+    let unused_ids: Vec<String> =
         networks.iter().filter(|network| is_unused(network, &stopped)).map(id_of).collect();
     described.extend(networks.iter().map(|network| describe::network(network, &engine.scope)));
     described.retain(|network| {
@@ -148,13 +164,13 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
             && filters.matches("scope", text("Scope"))
             && filters.matches("type", kind)
             && filters.matches_labels(&labels)
-            && dangling.is_none_or(|dangling| dangling == unused.iter().any(|id| id == text("Id")))
+            && dangling.is_none_or(|dangling| dangling == unused_ids.iter().any(|id| id == text("Id")))
     });
     reply::json(StatusCode::OK, &described)
 }
 
-/// Returns the services of containers whose program does not run. As in Docker, they do not use their
-/// networks.
+/// Returns the service names of the standalone containers that do not run. As in Docker, such a container
+/// does not count as a user of its networks.
 async fn list_stopped(engine: &Engine) -> Result<BTreeSet<String>, ApiError> {
     let containers = containers::list(engine).await?.into_iter();
     let stopped = containers.filter(|container| container.is_standalone() && !container.is_running());
@@ -184,6 +200,7 @@ async fn inspect(engine: &Arc<Engine>, call: &Call, text: &str) -> Reply {
         return Err(ApiError::not_found(format!("network {text} not found")));
     }
     let containers = containers::list(engine).await?;
+    // Only the node knows the addresses of containers in a predefined network.
     let node = match predefined {
         Some(_) => system::describe_node(engine, engine.node()).await.unwrap_or_default(),
         None => NodeDetails::default(),
@@ -203,7 +220,7 @@ async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let create = CreateNetworkRequest { request_id: ids::request_id(), name: name.clone(), spec: Some(spec) };
     if let Err(status) = engine.api().create_network(create).await {
         let error = ApiError::from(status);
-        // The subnet of another network can also be the cause of a conflict.
+        // An overlapping subnet also causes a conflict, so check that the name is really taken.
         let exists = error.status == StatusCode::CONFLICT && find_named(engine, &name).await?.is_some();
         return Err(if exists {
             ApiError::conflict(format!("network with name {name} already exists"))
@@ -219,8 +236,8 @@ async fn find_named(engine: &Engine, name: &str) -> Result<Option<v1::Network>, 
     Ok(read_usable(engine).await?.into_iter().find(|network| shown_name(network, &engine.scope) == name))
 }
 
-/// Returns a network that was just created. While no controller responds, a node reads its own data, in which
-/// the network is missing.
+/// Returns a network that was just created, and retries until it can be read. While no controller responds,
+/// an agent answers from its own copy of the state, which does not have the network yet.
 async fn wait_for_network(engine: &Engine, name: &str) -> Result<v1::Network, ApiError> {
     let deadline = Instant::now() + READ_TIMEOUT;
     loop {
@@ -243,12 +260,13 @@ async fn remove(engine: &Arc<Engine>, text: &str) -> Reply {
     }
     let network = find(engine, text).await?;
     let is_used = !network.services.is_empty();
-    // Clients remove a network right after its services, whose tasks may still be stopping.
+    // Clients remove a network right after its services, whose tasks may still be stopping. So wait for the
+    // members that are being removed.
     let users = network.services.iter().map(|member| member.service.clone()).collect();
     wait_for_removed_services(engine, &users).await?;
     let name = shown_name(&network, &engine.scope).to_owned();
     remove_named(engine, network.name).await.map_err(|error| match error.status {
-        // Tools search for this text.
+        // `remove_named` returns 403 for a network in use. Tools search for Docker's text in that case.
         StatusCode::FORBIDDEN if is_used => ApiError {
             message: format!(
                 "error while removing network: network {name} has active endpoints ({})",
@@ -265,7 +283,7 @@ async fn remove_named(engine: &Engine, name: String) -> Result<(), ApiError> {
     let request = RemoveNetworkRequest { request_id: ids::request_id(), name };
     let removed = engine.api().remove_network(request).await.map_err(ApiError::from);
     removed.map(drop).map_err(|error| match error.status {
-        // Docker forbids the removal of a network in use.
+        // The cluster reports a network in use as a conflict, but clients expect Docker's 403.
         StatusCode::CONFLICT => ApiError::new(StatusCode::FORBIDDEN, error.message),
         _ => error,
     })
@@ -278,23 +296,19 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let until = filters.values("until").next().map(|text| times::parse_time(text, now)).transpose()?;
     let mut removed = Vec::new();
     let stopped = list_stopped(engine).await?;
-    // At a node's socket, networks of the cluster stay, because containers on other nodes may need them.
-    let is_own = |network: &v1::Network| match engine.scope {
-        Scope::Node(_) => creating_node(&network.name).is_some(),
-        Scope::Cluster => true,
-    };
-    for network in read(engine).await?.into_iter().filter(is_own) {
-        let is_unused =
+    // A node's socket does not prune cluster-wide networks, because containers on other nodes may need them.
+    let may_prune = |network: &v1::Network| engine.scope == Scope::Cluster || is_node_network(network);
+    for network in read(engine).await?.into_iter().filter(may_prune) {
+        // The networks of stacks and the ingress network stay even without members.
+        let is_removable =
             is_unused(&network, &stopped) && network.stack.is_empty() && network.name != describe::INGRESS;
         // `created` is in milliseconds, `until` in nanoseconds.
         let is_old = until.is_none_or(|until| network.created.saturating_mul(1_000_000) < until);
-        // A network whose removal fails is kept, for example because a container has joined it in the
-        // meantime.
-        if is_unused
-            && is_old
-            && filters.matches_labels(&describe::labels(&network, &engine.scope))
-            && remove_named(engine, network.name.clone()).await.is_ok()
-        {
+        if !(is_removable && is_old && filters.matches_labels(&describe::labels(&network, &engine.scope))) {
+            continue;
+        }
+        // A failed removal is no error. For example, a container may have joined the network in the meantime.
+        if remove_named(engine, network.name.clone()).await.is_ok() {
             removed.push(shown_name(&network, &engine.scope).to_owned());
         }
     }
@@ -337,7 +351,8 @@ async fn connect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
         address: settings.address,
     };
     engine.api().connect_task(connect).await?;
-    // The node stores the other settings before the container shows the network.
+    // The cluster has stored the aliases and the address. The container's node stores the other settings,
+    // such as links.
     containers::change_endpoint(engine, &container, &network, Some(request.endpoint_config)).await?;
     containers::wait_for_connection(engine, &container, &network.name, true).await;
     Ok(reply::empty(StatusCode::OK))
@@ -349,15 +364,7 @@ async fn disconnect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     if let Some(name) = find_predefined(text) {
         return disconnect_predefined(&container, name).map(|()| reply::empty(StatusCode::OK));
     }
-    // A network that was removed while the container was stopped can only be found by its name.
-    let is_removed =
-        |(name, used): &(&String, &v1::NetworkUse)| used.removed && container.shown_name(name) == text;
-    let network = match (find(engine, text).await, container.task.networks.iter().find(is_removed)) {
-        (Err(error), Some((name, _))) if error.status == StatusCode::NOT_FOUND => {
-            v1::Network { name: name.clone(), ..v1::Network::default() }
-        }
-        (found, _) => found?,
-    };
+    let network = find_network_to_leave(engine, &container, text).await?;
     container.require_standalone("disconnect")?;
     if !container.task.networks.contains_key(&network.name) {
         return Err(not_connected(&container, shown_name(&network, &engine.scope)));
@@ -376,13 +383,33 @@ async fn disconnect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     Ok(reply::empty(StatusCode::OK))
 }
 
-/// Answers a request to connect a container to a predefined network. A container is in such a network only
-/// while it has no other networks, and its creation determines in which one.
+/// Finds the network from which a container is to be disconnected. If it was removed while the container was
+/// stopped, only the container still has its name. The result then has no other field than that name.
+async fn find_network_to_leave(
+    engine: &Engine,
+    container: &Container,
+    text: &str,
+) -> Result<v1::Network, ApiError> {
+    match find(engine, text).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND => {
+            let mut joined = container.task.networks.iter();
+            match joined.find(|(name, settings)| settings.removed && container.shown_name(name) == text) {
+                Some((name, _)) => Ok(v1::Network { name: name.clone(), ..v1::Network::default() }),
+                None => Err(error),
+            }
+        }
+        found => found,
+    }
+}
+
+/// Answers a request to connect a container to a predefined network, without changing anything. A container
+/// is in a predefined network only while it has no other networks, and its creation determines in which one.
+/// So the request succeeds only for a stopped container that is in this network already.
 fn connect_predefined(container: &Container, name: &str) -> Result<(), ApiError> {
     let forbidden = |message: String| Err(ApiError::new(StatusCode::FORBIDDEN, message));
     let mode = find_predefined_network(container);
     if mode == Some(name) && container.task.networks.is_empty() {
-        // Tools reconnect a stopped container to the network that they disconnected it from.
+        // Tools disconnect a stopped container and connect it again later, so both requests must succeed.
         return if container.is_running() {
             forbidden(format!("endpoint with name {} already exists in network {name}", container.name()))
         } else {
@@ -403,13 +430,14 @@ fn connect_predefined(container: &Container, name: &str) -> Result<(), ApiError>
     forbidden(format!("container {} cannot join network {name} after its creation", container.name()))
 }
 
-/// Answers a request to disconnect a container from a predefined network. A container leaves this network by
-/// itself when it joins one of the cluster's networks.
+/// Answers a request to disconnect a container from a predefined network, without changing anything. A
+/// container leaves that network by itself when it joins another one.
 fn disconnect_predefined(container: &Container, name: &str) -> Result<(), ApiError> {
     if find_predefined_network(container) != Some(name) {
         return Err(not_connected(container, name));
     }
-    // Tools disconnect a stopped container from all its networks before they replace it.
+    // Only a running container is refused. For a stopped one the request must succeed, because tools
+    // disconnect it from all its networks before they replace it.
     if container.is_running() && container.task.networks.is_empty() {
         return Err(ApiError::unsupported(format!(
             "container {} cannot leave network {name} while it runs without another one",

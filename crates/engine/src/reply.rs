@@ -29,6 +29,7 @@ pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Reply {
 pub(crate) fn json_list<T, V: Serialize>(objects: &[T], convert: impl Fn(&T) -> V) -> Reply {
     let mut body = vec![b'['];
     for object in objects {
+        // Every value except the first needs a comma.
         if body.len() > 1 {
             body.push(b',');
         }

@@ -45,7 +45,8 @@ pub(crate) async fn handle(engine: Arc<Engine>, request: Request<Body>) -> Respo
         error.into_response()
     });
     let headers = response.headers_mut();
-    // `docker stats` of version 20.10 parses the operating system from this form.
+    // `docker stats` of version 20.10 reads the operating system from the header `Server`, and needs this
+    // form.
     let server = format!("Docker/{DOCKER_VERSION} (linux)");
     for (name, value) in [(API_VERSION_HEADER, ApiVersion::MAX.to_string()), (SERVER, server)] {
         if let Ok(value) = HeaderValue::try_from(value) {
@@ -53,7 +54,7 @@ pub(crate) async fn handle(engine: Arc<Engine>, request: Request<Body>) -> Respo
         }
     }
     headers.insert("Ostype", HeaderValue::from_static("linux"));
-    // Otherwise, `docker` refuses its commands for checkpoints.
+    // Without this header, `docker` refuses its commands for checkpoints.
     headers.insert("Docker-Experimental", HeaderValue::from_static("true"));
     if method == Method::HEAD {
         // Clients expect a length, which hyper adds only to responses of other methods.
@@ -89,9 +90,8 @@ fn split_version(path: &str) -> Result<(Option<ApiVersion>, String), ApiError> {
     Ok((Some(version), rest.to_owned()))
 }
 
-/// Calls the function for a path. The returned future is on the heap, because agents have small stacks.
-/// Otherwise, the futures of all these functions would take space in the future of this function, and in the
-/// futures of its callers.
+/// Calls the handler for a path. Each handler's future is boxed, because agents run with small stacks.
+/// Unboxed, the largest of these futures would be part of the future of this function and of all its callers.
 fn dispatch(engine: &Arc<Engine>, call: Call) -> BoxFuture<'_, Reply> {
     if call.method == Method::OPTIONS {
         return ready(Ok(reply::empty(StatusCode::OK))).boxed();

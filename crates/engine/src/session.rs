@@ -1,4 +1,8 @@
-//! Interactions with containers and nodes: each is a stream of frames in both directions.
+//! Interactions with containers and nodes.
+//!
+//! An interaction is a request that a node's agent carries out, such as an exec, a stop or a pull (`What`).
+//! It runs as a gRPC stream of frames in both directions, and the node's last frame is `Ended`. `Session` is
+//! this endpoint's side of the stream, with errors converted to `ApiError`.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -52,7 +56,8 @@ impl Session {
         while let Some(chunk) = data.next().await {
             let mut chunk: Bytes =
                 chunk.map_err(|error| ApiError::invalid(format!("cannot read the body: {error}")))?;
-            // If the node has refused the request, it reports the reason, and the rest is ignored.
+            // Once the node has refused the input, the rest of the body is discarded. The caller gets the
+            // reason when it reads the next frame.
             while is_accepted && !chunk.is_empty() {
                 let part = chunk.split_to(chunk.len().min(FRAME_DATA_SIZE));
                 is_accepted = self.send(client_frame::Frame::Input(part)).await;

@@ -27,21 +27,21 @@ pub fn bind_socket(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
     check_unused(path)?;
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(".new");
-    // The socket is renamed when it has its permissions. So clients find either the previous socket or the
-    // complete new one.
-    let new: PathBuf = path.with_file_name(name);
-    if_exists(fs::remove_file(&new))?;
-    let listener = UnixListener::bind(&new)?;
+    // The socket is bound under a temporary name, and renamed once it has its permissions. So clients find
+    // either the previous socket or the complete new one.
+    let temporary: PathBuf = path.with_file_name(name);
+    if_exists(fs::remove_file(&temporary))?;
+    let listener = UnixListener::bind(&temporary)?;
     if group.is_some() {
-        chown(&new, None, group)?;
+        chown(&temporary, None, group)?;
     }
     let mode = if group.is_some() { 0o660 } else { 0o600 };
-    fs::set_permissions(&new, Permissions::from_mode(mode))?;
-    fs::rename(&new, path)?;
+    fs::set_permissions(&temporary, Permissions::from_mode(mode))?;
+    fs::rename(&temporary, path)?;
     Ok(listener)
 }
 
-/// Checks that nothing of value is at the path of a new socket.
+/// Checks that the path may be replaced: it is free, or has a socket on which nobody listens.
 fn check_unused(path: &Path) -> io::Result<()> {
     let Some(metadata) = if_exists(fs::symlink_metadata(path))? else { return Ok(()) };
     if !metadata.file_type().is_socket() {
@@ -53,14 +53,16 @@ fn check_unused(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Accepts connections for ever, and serves each in a task of its own.
+/// Accepts connections forever, and serves each in its own tokio task.
 pub async fn serve_socket<F>(listener: UnixListener, serve: impl Fn(UnixStream) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve(stream))),
+            Ok((stream, _)) => {
+                tokio::spawn(serve(stream));
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections to the socket of the Docker Engine API");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

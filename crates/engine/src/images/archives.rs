@@ -30,8 +30,9 @@ pub(super) async fn load(engine: &Arc<Engine>, mut call: Call) -> Reply {
         messages.push(json!({ "stream": format!("{label}: {name}\n") }));
     });
     // Clients expect an error, such as an invalid archive, in a message and not as an HTTP status.
-    let error = loaded.await.err();
-    messages.extend(error.as_ref().map(progress::error_message));
+    if let Err(error) = loaded.await {
+        messages.push(progress::error_message(&error));
+    }
     Ok(reply::json_stream(stream::iter(messages)))
 }
 
@@ -44,8 +45,9 @@ async fn receive_loaded(
     while let Some(reply) = next_reply(&mut session).await? {
         match reply {
             ImageReply::Loaded(name) => report(&name),
-            // The controllers have not seen the names in the archive of a non-admin user. They check each
-            // name here.
+            // For a non-admin user, the node does not apply the names in the archive, because the controllers
+            // have not checked that the user may use them. It returns a request to tag the image instead.
+            // That request passes through the controllers, which check the name.
             ImageReply::Untagged(request) => {
                 let name = request.name.clone();
                 ask_node(engine, What::Tag(request)).await?;
@@ -75,6 +77,7 @@ pub(super) async fn save(engine: &Arc<Engine>, names: &[String]) -> Reply {
     let Frame::Output(first) = session.next_frame().await? else {
         return Err(ApiError::internal("the node sent no archive"));
     };
+    // The first part has been taken from the session already, so it is put back in front of the rest.
     let mut response = containers::stream_output(session);
     let rest = std::mem::take(response.body_mut()).into_data_stream();
     *response.body_mut() = Body::from_stream(stream::iter([Ok(first)]).chain(rest));

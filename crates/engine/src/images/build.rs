@@ -1,5 +1,6 @@
-//! `POST /build`: Docker's classic builder. The module `buildkit` handles requests for BuildKit
-//! (`version=2`).
+//! `POST /build`: Docker's classic builder. The client sends the build context as an archive, a node builds
+//! the image, and the response is a stream of JSON messages with the progress. The module `buildkit` handles
+//! requests for BuildKit (`version=2`).
 
 mod steps;
 
@@ -22,7 +23,8 @@ use crate::{
 };
 use steps::Steps;
 
-/// Limits for the commands of a build, which Wharf does not support. The values 0 and -1 set no limit.
+/// Parameters that limit the commands of a build, which Wharf does not support. The values 0 and -1 set no
+/// limit, so they are accepted.
 const UNSUPPORTED_LIMITS: [&str; 8] =
     ["memory", "memswap", "cpushares", "cpuquota", "cpuperiod", "cpusetcpus", "cpusetmems", "cgroupparent"];
 
@@ -55,6 +57,7 @@ struct BuildResponse {
 }
 
 impl BuildResponse {
+    /// Returns the messages for one reply of the node. `Ok(None)` is the end of the replies.
     fn convert(&mut self, result: Result<Option<ImageReply>, ApiError>) -> Vec<Value> {
         let progress_messages = match result {
             Ok(Some(ImageReply::Instructions(instructions))) => self.steps.begin(instructions),
@@ -106,7 +109,7 @@ fn check_supported(call: &Call) -> Result<(), ApiError> {
     }
 }
 
-/// Returns the request of a client.
+/// Converts the parameters of `POST /build` to a request for the node.
 pub(crate) fn parse(call: &Call) -> Result<BuildImage, ApiError> {
     #[derive(Deserialize, Default)]
     #[serde(default, rename_all = "PascalCase")]

@@ -32,7 +32,8 @@ impl Credentials {
         decode_header(call, "X-Registry-Auth").unwrap_or_default()
     }
 
-    /// Returns the login for the registry that the credentials name, or `None` without a user name.
+    /// Returns the login for the registry that the credentials name. An identity token has priority, and
+    /// needs no user name. Returns `None` if there is neither a token nor a user name.
     pub(crate) fn into_login(self) -> Option<RegistryLogin> {
         let (user, password) = match (self.identitytoken, self.username) {
             (token, _) if !token.is_empty() => (TOKEN_USER.to_owned(), token),

@@ -1,4 +1,6 @@
-//! Images in the forms that clients expect: lists, details and history.
+//! Images in the forms that clients expect: `docker images`, `docker image inspect` and `docker history`.
+//!
+//! The fields depend on the client's API version. `ApiVersion(44)` is version 1.44.
 
 use std::sync::Arc;
 
@@ -58,41 +60,62 @@ pub(super) async fn list_images(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&LIST_FILTERS)?;
     let dangling = filters.flag("dangling")?;
-    // Filters `before` and `since`, with a creation time in seconds.
-    let mut limits = Vec::new();
-    for filter in ["before", "since"] {
-        for name in filters.values(filter) {
-            limits.push((filter, find(engine, name).await?.created));
-        }
-    }
-    if let Some(until) = filters.values("until").next() {
-        let until = times::parse_time(until, times::now())? / 1_000_000_000;
-        limits.push(("before", i64::try_from(until).unwrap_or(i64::MAX)));
-    }
+    let time_limits = TimeLimits::read(engine, &filters).await?;
     // Versions before 1.25 have a separate parameter.
     let old_filter = if call.version < ApiVersion(25) { call.param("filter") } else { None };
     let patterns: Vec<Regex> =
         filters.values("reference").chain(old_filter).map(parse_pattern).collect::<Result<_, _>>()?;
     let mut images = list(engine).await?;
     images.retain_mut(|image| {
+        // With the filter `reference`, an image is listed only with its matching names.
         if !patterns.is_empty() {
             image.names.retain(|name| matches_reference(&patterns, name));
             image.digests.retain(|name| matches_reference(&patterns, name));
+            if image.names.is_empty() && image.digests.is_empty() {
+                return false;
+            }
         }
-        let is_in_time = limits.iter().all(|(filter, time)| {
-            if *filter == "before" { image.created < *time } else { image.created > *time }
-        });
-        is_in_time
-            && (patterns.is_empty() || !image.names.is_empty() || !image.digests.is_empty())
+        // A dangling image is one without a name.
+        time_limits.contain(image.created)
             && dangling.is_none_or(|dangling| dangling == image.names.is_empty())
             && filters.matches_labels(&image.labels)
     });
     images.sort_by(|a, b| b.created.cmp(&a.created).then_with(|| a.id.cmp(&b.id)));
+    // Only version 1.51 and later show how many containers use an image.
     let containers =
         if call.version < ApiVersion(51) { Vec::new() } else { containers::list(engine).await? };
     let users = list_image_users(&containers);
     let described: Vec<Value> = images.iter().map(|image| summarize(image, &users, call.version)).collect();
     reply::json(StatusCode::OK, &described)
+}
+
+/// Limits for the creation time of listed images, in seconds since the Unix epoch.
+struct TimeLimits {
+    created_before: Vec<i64>,
+    created_after: Vec<i64>,
+}
+
+impl TimeLimits {
+    /// Reads the filters `before` and `since`, which name other images, and `until`, which is a time.
+    async fn read(engine: &Engine, filters: &Filters) -> Result<Self, ApiError> {
+        let mut limits = TimeLimits { created_before: Vec::new(), created_after: Vec::new() };
+        for name in filters.values("before") {
+            limits.created_before.push(find(engine, name).await?.created);
+        }
+        for name in filters.values("since") {
+            limits.created_after.push(find(engine, name).await?.created);
+        }
+        if let Some(until) = filters.values("until").next() {
+            let seconds = times::parse_time(until, times::now())? / 1_000_000_000;
+            limits.created_before.push(i64::try_from(seconds).unwrap_or(i64::MAX));
+        }
+        Ok(limits)
+    }
+
+    fn contain(&self, created: i64) -> bool {
+        self.created_before.iter().all(|limit| created < *limit)
+            && self.created_after.iter().all(|limit| created > *limit)
+    }
 }
 
 /// Describes an image for a list.
@@ -103,7 +126,7 @@ pub(crate) fn summarize(image: &ImageDetails, users: &[ImageUser<'_>], version: 
         names => names.to_vec(),
     };
     let count = i64::try_from(find_containers_using(image, users).count()).unwrap_or(i64::MAX);
-    // -1 means that the number was not computed.
+    // For `SharedSize` and `Containers`, -1 means that the number was not computed.
     let mut described = json!({
         "Id": image.id,
         "ParentId": "",
@@ -121,8 +144,8 @@ pub(crate) fn summarize(image: &ImageDetails, users: &[ImageUser<'_>], version: 
     described
 }
 
-/// Converts a pattern of the filter `reference`, in which `*` and `?` do not match slashes, and `[a-z]` and
-/// `[^a-z]` match one character.
+/// Converts a glob pattern of the filter `reference` to a regular expression: `web-*` becomes `^web\-[^/]*$`.
+/// `*` and `?` do not match slashes, and `[a-z]` and `[^a-z]` match one character.
 fn parse_pattern(text: &str) -> Result<Regex, ApiError> {
     let mut regex = String::from("^");
     // True between `[` and `]`.
@@ -140,7 +163,7 @@ fn parse_pattern(text: &str) -> Result<Regex, ApiError> {
                 in_class = false;
             }
             '^' if in_class && regex.ends_with('[') => regex.push(c),
-            // In regular expressions, two hyphens subtract one class from another.
+            // A second hyphen is escaped by the last arm, because `--` would subtract one class from another.
             '-' if in_class && !regex.ends_with('-') => regex.push(c),
             c => regex.push_str(&regex::escape(&c.to_string())),
         }
@@ -163,6 +186,7 @@ pub(super) async fn inspect(engine: &Arc<Engine>, name: &str, version: ApiVersio
 fn describe(image: &ImageDetails, version: ApiVersion) -> Value {
     // The node has checked the document, so an error only means that it has no settings.
     let document: Document = go_json::parse(&image.config).unwrap_or_default();
+    // Clients expect these fields even if the image does not set them. The image's values replace them below.
     let mut config = json!({
         "User": "", "Env": null, "Cmd": null, "Volumes": null, "WorkingDir": "", "Entrypoint": null, "OnBuild": null,
         "Labels": null,
@@ -223,6 +247,7 @@ pub(super) async fn history(engine: &Arc<Engine>, name: &str) -> Reply {
 /// Returns the steps that created an image, the last one first.
 fn describe_history(image: &ImageDetails) -> Vec<Value> {
     let document: Document = go_json::parse(&image.config).unwrap_or_default();
+    // Only steps that created a layer take the next size. As in Docker, only the last step has an id.
     let mut sizes = image.layer_sizes.iter();
     let mut steps: Vec<Value> = document
         .history

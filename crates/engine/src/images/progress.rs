@@ -13,7 +13,8 @@ use crate::{error::ApiError, reply, session::Session};
 /// Largest number of messages that wait for a slow client.
 const MAX_WAITING: usize = 64;
 
-/// Converts the progress of layers into messages.
+/// Converts the progress of layers into messages. A node reports phases: `exists` for a layer that needs no
+/// transfer, a phase for the running transfer, `extracting` (only in a pull), and `complete`.
 #[derive(Default)]
 pub(super) struct Layers {
     /// Last phase of each layer.
@@ -79,9 +80,11 @@ pub(super) fn respond_with_error(error: &ApiError) -> reply::Reply {
     Ok(reply::json_stream(futures::stream::iter([error_message(error)])))
 }
 
-/// Responds with a message sequence for the replies of an action. `convert` returns the messages for a reply,
-/// and the last ones for `None`. An error before the first reply sets the HTTP status, and a later one is
-/// sent as a message. If the client disconnects, the action is cancelled.
+/// Responds with a stream of messages for the node's replies in `session`.
+///
+/// `convert` returns the messages for one reply. At the end, it is called with `None` and returns the last
+/// messages. An error before the first reply sets the HTTP status, and a later error is sent as a message. If
+/// the client disconnects, the action on the node is cancelled.
 pub(super) async fn respond(
     session: Session,
     mut convert: impl FnMut(Option<ImageReply>) -> Vec<Value> + Send + 'static,
@@ -93,11 +96,12 @@ pub(super) async fn respond(
     .await
 }
 
-/// Responds as [`respond`]. `convert` also returns the messages for a late error.
+/// Works like [`respond`], except that `convert` also gets an error that occurs after the first reply.
 pub(super) async fn respond_to_results(
     mut session: Session,
     mut convert: impl FnMut(Result<Option<ImageReply>, ApiError>) -> Vec<Value> + Send + 'static,
 ) -> reply::Reply {
+    // The first reply is awaited before the response starts, so that an early error can set the HTTP status.
     let mut next = Ok(next_reply(&mut session).await?);
     let (sender, messages) = mpsc::channel(MAX_WAITING);
     tokio::spawn(async move {

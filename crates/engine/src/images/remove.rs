@@ -1,4 +1,7 @@
-//! Removes images. Docker's rules protect images that containers use, and names that the user did not mean.
+//! `docker rmi` and `docker image prune`.
+//!
+//! Removing by name deletes only that name, and the image only with its last name. Removing by id deletes the
+//! image with all its names. `check_removal` has Docker's rules that protect images in use.
 
 use std::sync::Arc;
 
@@ -31,15 +34,16 @@ pub(super) async fn remove(engine: &Arc<Engine>, name: &str, force: bool) -> Rep
         return reply::json(StatusCode::OK, &json!([{ "Untagged": name }]));
     }
     let containers = containers::list(engine).await?;
-    let users = list_image_users(&containers);
-    let users: Vec<&Container> = find_containers_using(&image, &users).collect();
+    let candidates = list_image_users(&containers);
+    let users: Vec<&Container> = find_containers_using(&image, &candidates).collect();
     check_removal(&image, name, &users, force)?;
     let target = if is_name(&image, name) { name.to_owned() } else { image.id.clone() };
     let removed = remove_all(engine, vec![target]).await?;
     reply::json(StatusCode::OK, &describe(&removed))
 }
 
-/// Returns whether the user has named the image, and not given its id.
+/// Returns whether `text` is one of the image's names, rather than its id. The image has its names in the
+/// short form, so `docker.io/library/nginx` is compared as `nginx:latest`.
 fn is_name(image: &ImageDetails, text: &str) -> bool {
     let full = if has_tag(text) { text.to_owned() } else { format!("{text}:latest") };
     let short = full.strip_prefix("docker.io/").unwrap_or(&full);
@@ -62,7 +66,7 @@ fn check_removal(
     let id = short_id(&image.id);
     let running = users.iter().find(|container| container.is_running());
     if is_name(image, text) {
-        // Only the last name matters to containers.
+        // The image stays as long as it has another name, so its containers are not affected.
         if force || image.names.len() != 1 {
             return Ok(());
         }
@@ -93,6 +97,7 @@ fn check_removal(
     }
 }
 
+/// Asks the node to remove these names or ids, and publishes the events.
 async fn remove_all(engine: &Engine, images: Vec<String>) -> Result<RemovedImages, ApiError> {
     let ImageReply::Removed(removed) = ask_node(engine, What::Remove(RemoveImages { images })).await? else {
         return Err(ApiError::internal("the node did not report which images it has removed"));

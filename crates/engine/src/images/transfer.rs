@@ -1,4 +1,7 @@
-//! Pulls, pushes and imports images.
+//! `docker pull`, `docker push` and `docker import`.
+//!
+//! A node does the transfer. `start_action` sends it the request, and `progress::respond` turns its replies
+//! into the stream of JSON messages that clients show.
 
 use std::sync::Arc;
 
@@ -36,12 +39,12 @@ async fn pull(engine: &Arc<Engine>, call: &Call, name: String) -> Reply {
     };
     let session = start_action(engine, What::Pull(request)).await?;
     let mut layers = progress::Layers::default();
-    let mut first = Some(first_message(&name));
+    let mut opening_message = Some(first_message(&name));
     let engine = engine.clone();
     progress::respond(session, move |reply| {
-        // The first message comes with the node's first reply, because it tells clients that the image
-        // exists.
-        let mut messages: Vec<Value> = first.take().into_iter().collect();
+        // The opening message tells clients that the image exists, so it is held back until the node's first
+        // reply.
+        let mut messages: Vec<Value> = opening_message.take().into_iter().collect();
         match reply {
             Some(ImageReply::Progress(layer)) => messages.extend(layers.pull(&layer)),
             Some(ImageReply::Details(image)) => {
@@ -76,7 +79,8 @@ fn last_messages(name: &str, image: &ImageDetails) -> [Value; 2] {
 /// Handles `POST /images/NAME/push`.
 pub(super) async fn push(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     match push_images(engine, call, name).await {
-        // Docker's client would ask for a password instead of showing the reason.
+        // On the status 401, Docker's client would ask for a password instead of showing the reason. So the
+        // error is sent as a message.
         Err(error) if error.status == StatusCode::UNAUTHORIZED => progress::respond_with_error(&error),
         result => result,
     }
@@ -95,20 +99,25 @@ async fn push_images(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
             tags.cloned().collect()
         }
     };
-    let [name] = names.as_slice() else {
-        return push_all(engine, &names, login.as_ref(), name).await;
-    };
-    let session = start_action(engine, What::Push(PushImage { name: name.clone(), login })).await?;
+    match names.as_slice() {
+        [only_name] => push_one(engine, only_name, login).await,
+        _ => push_all(engine, &names, login.as_ref(), name).await,
+    }
+}
+
+/// Pushes one tag, and shows the progress of its layers.
+async fn push_one(engine: &Arc<Engine>, name: &str, login: Option<RegistryLogin>) -> Reply {
+    let session = start_action(engine, What::Push(PushImage { name: name.to_owned(), login })).await?;
     let mut layers = progress::Layers::default();
     let (repository, tag) = split_tag(name);
     let repository = repository.to_owned();
     let tag = tag.to_owned();
-    let name = name.clone();
-    let mut first =
+    let name = name.to_owned();
+    let mut opening_message =
         Some(json!({ "status": format!("The push refers to repository [{}]", full_name(&repository)) }));
     let engine = engine.clone();
     progress::respond(session, move |reply| {
-        let mut messages: Vec<Value> = first.take().into_iter().collect();
+        let mut messages: Vec<Value> = opening_message.take().into_iter().collect();
         match reply {
             Some(ImageReply::Progress(layer)) => messages.extend(layers.push(&layer)),
             Some(ImageReply::Found(pushed)) => {
@@ -122,7 +131,8 @@ async fn push_images(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     .await
 }
 
-/// Pushes several tags one after the other. Their progress is not shown, because they share their layers.
+/// Pushes several tags one after the other, and fails if `names` is empty. The progress of layers is not
+/// shown, because the tags share their layers.
 async fn push_all(
     engine: &Arc<Engine>,
     names: &[String],

@@ -1,4 +1,5 @@
-//! Describes networks in the JSON format of Docker's API.
+//! Describes networks in the JSON format of Docker's API: the predefined networks (`bridge`, `host` and
+//! `none`), which every node has, and the networks that the cluster stores.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +71,7 @@ pub(super) fn network(network: &v1::Network, scope: &Scope) -> Value {
     let name = shown_name(network, scope);
     // Settings that the cluster does not store itself. They are kept in a label.
     let stored = StoredSettings::of(&spec);
+    // If the client sent address settings when it created the network, it gets them back unchanged.
     let pools = if stored.ipam.config.is_empty() {
         let part = network.parts.iter().find(|part| part.node_id == node).map(|part| &part.subnet);
         let subnet: Option<Subnet> = part.unwrap_or(&network.subnet).parse().ok();
@@ -98,7 +100,7 @@ pub(super) fn network(network: &v1::Network, scope: &Scope) -> Value {
     })
 }
 
-/// Returns the labels that clients see.
+/// Returns the labels that clients see, without the label that holds the `StoredSettings`.
 pub(super) fn labels(network: &v1::Network, scope: &Scope) -> BTreeMap<String, String> {
     let stored = network.spec.as_ref().map(|spec| spec.labels.clone()).unwrap_or_default();
     let mut labels = scope.shown_labels(&network.name, stored);
@@ -120,20 +122,15 @@ pub(super) fn members(
     let prefix = subnet.and_then(|subnet| subnet.parse().ok()).map_or(32, Subnet::prefix);
     let mut members = Map::new();
     for container in containers.iter().filter(|container| container.is_running()) {
-        let address = container.addresses().find(|address| address.network == name);
-        let mode = container.summary().network_mode.as_str();
-        // A container without networks of the cluster is in the predefined one that its mode names.
-        let is_in_default = PREDEFINED.contains(&name)
-            && container.addresses().next().is_none()
-            && (mode == name || (name == "bridge" && matches!(mode, "" | "default")));
-        if address.is_none() && !is_in_default {
-            continue;
-        }
-        let address = match address {
-            Some(address) => Some(&address.address),
+        let assigned = container.addresses().find(|assigned| assigned.network == name);
+        let address = match assigned {
+            Some(assigned) => Some(&assigned.address),
+            None if !is_in_predefined(container, name) => continue,
             None if name == "bridge" => node_addresses.get(&container.task.id),
+            // Containers have no address in `host` and `none`.
             None => None,
         };
+        // An IPv6 address consists of a fixed prefix of `IPV6_PREFIX_LENGTH` bits and the IPv4 address.
         let ipv6_address = match address.and_then(|address| address.parse().ok()) {
             Some(ipv4) if network["EnableIPv6"] == true => {
                 Some(format!("{}/{}", ipv6_of(ipv4), IPV6_PREFIX_LENGTH + prefix))
@@ -152,6 +149,15 @@ pub(super) fn members(
         members.insert(id, member);
     }
     Value::Object(members)
+}
+
+/// Returns whether `name` is a predefined network, and the container is in it. A container without addresses
+/// in the cluster's networks is in the predefined network that its mode names.
+fn is_in_predefined(container: &Container, name: &str) -> bool {
+    let mode = container.summary().network_mode.as_str();
+    PREDEFINED.contains(&name)
+        && container.addresses().next().is_none()
+        && (mode == name || (name == "bridge" && matches!(mode, "" | "default")))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! Settings of new networks. What the cluster does not store is kept in a label, because clients expect it
-//! back unchanged.
+//! Converts the request of `docker network create` to the cluster's `NetworkSpec`.
+//!
+//! Clients expect to get the driver, address settings and options back as they sent them, but the spec has no
+//! place for all of that. So these settings are also kept as JSON in a label (`StoredSettings`).
 
 use std::collections::BTreeMap;
 
@@ -68,7 +70,14 @@ pub(super) struct Pool {
     auxiliary_addresses: Option<BTreeMap<String, String>>,
 }
 
-/// Settings in the label.
+/// IPv4 subnet and IP versions that a request asks for.
+struct Addressing {
+    /// Empty if the cluster is to choose the subnet.
+    ipv4_subnet: String,
+    has_ipv6_subnet: bool,
+}
+
+/// Settings of the request that are stored in the label `LABEL`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct StoredSettings {
@@ -88,36 +97,18 @@ impl StoredSettings {
     }
 }
 
-/// Returns the name of a network's driver in the cluster.
+/// Returns the driver that a spec names. An empty name means `overlay`.
 fn driver_name(driver: &str) -> &str {
     if driver.is_empty() { "overlay" } else { driver }
 }
 
 impl CreateRequest {
-    /// Returns the network's settings in the cluster, and warnings for the user. A node creates networks for
-    /// its own containers. The cluster's endpoint may place the containers of a network on several nodes, so
-    /// its networks always connect all nodes.
+    /// Returns the network's spec, and warnings about settings without effect.
     pub(super) fn into_spec(self, scope: &Scope) -> Result<(v1::NetworkSpec, Vec<String>), ApiError> {
         self.check()?;
-        let driver = match (self.driver.as_str(), scope) {
-            ("" | "bridge", Scope::Node(_)) => "bridge",
-            ("" | "bridge" | "overlay", Scope::Cluster) => "overlay",
-            ("overlay", Scope::Node(_)) => {
-                return Err(ApiError::new(
-                    http::StatusCode::FORBIDDEN,
-                    "a node cannot create networks with driver overlay: use the endpoint of the cluster",
-                ));
-            }
-            (other @ ("host" | "null"), _) => {
-                return Err(ApiError::new(
-                    http::StatusCode::FORBIDDEN,
-                    format!("only one instance of \"{other}\" network is allowed"),
-                ));
-            }
-            (other, _) => return Err(ApiError::not_found(format!("plugin \"{other}\" not found"))),
-        };
+        let driver = self.choose_driver(scope)?;
         let mut warnings = Vec::new();
-        let (subnet, has_ipv6) = self.subnet(&mut warnings)?;
+        let addressing = self.read_addressing(&mut warnings)?;
         let mut encrypted = false;
         let mut mtu = None;
         for (name, value) in &self.options {
@@ -133,8 +124,9 @@ impl CreateRequest {
         let requested_driver = if self.driver.is_empty() { "bridge".to_owned() } else { self.driver };
         let stored = StoredSettings { driver: requested_driver, ipam: self.ipam, options: self.options };
         let mut labels = self.labels;
-        // Without special settings, the cluster's own record is sufficient.
-        if stored != (StoredSettings { driver: driver.to_owned(), ..StoredSettings::default() }) {
+        // The label is only needed if `StoredSettings::of` would return something else without it.
+        let without_label = StoredSettings { driver: driver.to_owned(), ..StoredSettings::default() };
+        if stored != without_label {
             let text =
                 serde_json::to_string(&stored).map_err(|error| ApiError::invalid(error.to_string()))?;
             labels.insert(LABEL.to_owned(), text);
@@ -144,14 +136,33 @@ impl CreateRequest {
             internal: self.internal,
             // Containers must be able to join the network.
             attachable: true,
-            ipv6: self.enable_ipv6 || has_ipv6,
+            ipv6: self.enable_ipv6 || addressing.has_ipv6_subnet,
             encrypted,
             mtu: mtu.map_or(0, u32::from),
-            subnet,
+            subnet: addressing.ipv4_subnet,
             labels,
             ..v1::NetworkSpec::default()
         };
         Ok((spec, warnings))
+    }
+
+    /// Returns the driver that the network really gets. A node's socket creates bridges for the node's own
+    /// containers. The cluster's endpoint may place the containers of a network on several nodes, so it
+    /// creates an overlay network even if the request says `bridge`.
+    fn choose_driver(&self, scope: &Scope) -> Result<&'static str, ApiError> {
+        match (self.driver.as_str(), scope) {
+            ("" | "bridge", Scope::Node(_)) => Ok("bridge"),
+            ("" | "bridge" | "overlay", Scope::Cluster) => Ok("overlay"),
+            ("overlay", Scope::Node(_)) => Err(ApiError::new(
+                http::StatusCode::FORBIDDEN,
+                "a node cannot create networks with driver overlay: use the endpoint of the cluster",
+            )),
+            (other @ ("host" | "null"), _) => Err(ApiError::new(
+                http::StatusCode::FORBIDDEN,
+                format!("only one instance of \"{other}\" network is allowed"),
+            )),
+            (other, _) => Err(ApiError::not_found(format!("plugin \"{other}\" not found"))),
+        }
     }
 
     /// Rejects settings that are not supported.
@@ -181,8 +192,8 @@ impl CreateRequest {
         Ok(())
     }
 
-    /// Returns the IPv4 subnet, and whether the network has an IPv6 subnet, too.
-    fn subnet(&self, warnings: &mut Vec<String>) -> Result<(String, bool), ApiError> {
+    /// Reads the address pools of the request. Adds a warning for each setting in them that has no effect.
+    fn read_addressing(&self, warnings: &mut Vec<String>) -> Result<Addressing, ApiError> {
         let mut subnet = String::new();
         let mut has_ipv6 = false;
         for pool in &self.ipam.config {
@@ -200,10 +211,10 @@ impl CreateRequest {
                 ));
             }
             subnet.clone_from(&pool.subnet);
-            let own_gateway = pool.subnet.parse().map(|subnet: Subnet| subnet.gateway().to_string()).ok();
-            if !pool.gateway.is_empty() && own_gateway.as_ref() != Some(&pool.gateway) {
+            let actual_gateway = pool.subnet.parse().map(|subnet: Subnet| subnet.gateway().to_string()).ok();
+            if !pool.gateway.is_empty() && actual_gateway.as_ref() != Some(&pool.gateway) {
                 // Without a subnet in the request, the cluster chooses one.
-                let used = own_gateway.unwrap_or_else(|| "the first address of the subnet".to_owned());
+                let used = actual_gateway.unwrap_or_else(|| "the first address of the subnet".to_owned());
                 warnings.push(format!("gateway {} has no effect: Wharf uses {used}", pool.gateway));
             }
             if !pool.ip_range.is_empty() {
@@ -213,7 +224,7 @@ impl CreateRequest {
                 warnings.push(format!("auxiliary address {name}={address} has no effect"));
             }
         }
-        Ok((subnet, has_ipv6))
+        Ok(Addressing { ipv4_subnet: subnet, has_ipv6_subnet: has_ipv6 })
     }
 }
 

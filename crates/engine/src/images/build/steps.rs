@@ -26,32 +26,42 @@ struct Stage {
     shown: usize,
 }
 
+/// Place of an instruction in the Dockerfile.
+#[derive(Clone, Copy)]
+struct Instruction {
+    /// Index in `Steps::stages`.
+    stage: usize,
+    /// Index within the stage. `FROM` has 0.
+    position: usize,
+}
+
 /// Progress of a build.
 #[derive(Default)]
 pub(super) struct Steps {
     stages: Vec<Stage>,
-    /// Number of instructions.
-    count: usize,
-    /// Number of the step to which the last output belongs.
-    current: u32,
-    /// Descriptions of the steps that have started.
-    names: BTreeMap<u32, String>,
+    /// Number of instructions in the whole Dockerfile: the 7 in `Step 3/7`.
+    instruction_count: usize,
+    /// The builder's number of the step to which the last output belongs.
+    current_step: u32,
+    /// Heading of each step that has started, such as `Step 3/7 : RUN make`, by the builder's number.
+    headings: BTreeMap<u32, String>,
 }
 
 impl Steps {
     /// Sets the instructions, and returns messages for the `ARG` instructions before the first stage.
     pub(super) fn begin(&mut self, instructions: BuildInstructions) -> Vec<Value> {
-        self.count = instructions.args.len();
+        self.instruction_count = instructions.args.len();
         for content in instructions.stages {
-            let offset = self.count;
-            self.count += content.instructions.len();
+            let offset = self.instruction_count;
+            self.instruction_count += content.instructions.len();
             self.stages.push(Stage { content, offset, shown: 0 });
         }
         let args = instructions.args.iter().enumerate();
         args.map(|(index, text)| text_message(&self.describe_instruction(index, text))).collect()
     }
 
-    /// Returns the messages for the progress of a step.
+    /// Returns the messages for one report of the builder: a note, the start of a step, a cache hit, or
+    /// output.
     pub(super) fn describe(&mut self, progress: BuildProgress) -> Vec<Value> {
         let instruction = self.find_instruction(&progress);
         let BuildProgress { step, text, output, cached, .. } = progress;
@@ -59,14 +69,17 @@ impl Steps {
         if step == 0 {
             return vec![text_message(&format!("[Note] {text}"))];
         }
+        // Only the report of a step's start has a text.
         if !text.is_empty() {
             return self.start(step, &text, instruction);
         }
         let mut messages = Vec::new();
-        // Steps run in parallel. Before the output of another step, its description is repeated.
-        if self.current != step {
-            self.current = step;
-            messages.extend(self.names.get(&step).map(|name| text_message(name)));
+        // Steps run in parallel. When the output switches to another step, that step's heading is repeated.
+        if self.current_step != step {
+            self.current_step = step;
+            if let Some(heading) = self.headings.get(&step) {
+                messages.push(text_message(heading));
+            }
         }
         if cached {
             messages.push(text_message(" ---> Using cache"));
@@ -78,9 +91,13 @@ impl Steps {
 
     /// Returns messages for the remaining instructions, at the end of a successful build.
     pub(super) fn finish(&mut self) -> Vec<Value> {
-        let built = (0..self.stages.len()).filter(|index| !self.stages[*index].content.skipped);
-        let lines = built.collect::<Vec<_>>().into_iter().flat_map(|index| self.show(index, usize::MAX));
-        lines.map(|line| text_message(&line)).collect()
+        let mut lines = Vec::new();
+        for index in 0..self.stages.len() {
+            if !self.stages[index].content.skipped {
+                lines.extend(self.take_unseen_lines(index, usize::MAX));
+            }
+        }
+        lines.iter().map(|line| text_message(line)).collect()
     }
 
     /// Returns the message about a failed build. Clients search for Docker's text about a failed command.
@@ -92,11 +109,19 @@ impl Steps {
         json!({ "errorDetail": { "code": code, "message": text }, "error": text })
     }
 
-    /// Returns the command of the current step with its shell. Returns `None` if the Dockerfile selects
-    /// another shell.
+    /// Returns the command of the current step as Docker shows it in errors:
+    ///
+    /// ```text
+    /// Step 3/7 : RUN --network=none make  =>  /bin/sh -c make
+    /// Step 3/7 : RUN ["make", "all"]  =>  make all
+    /// ```
+    ///
+    /// Returns `None` if the step is not `RUN`, or if it needs a shell and the Dockerfile has a `SHELL`
+    /// instruction.
     fn find_command(&self) -> Option<String> {
-        let (_, instruction) = self.names.get(&self.current)?.split_once(" : ")?;
+        let (_, instruction) = self.headings.get(&self.current_step)?.split_once(" : ")?;
         let mut command = instruction.strip_prefix("RUN ")?.trim_start();
+        // Skip the options of `RUN`.
         while command.starts_with("--") {
             command = command.split_once(' ')?.1.trim_start();
         }
@@ -108,10 +133,12 @@ impl Steps {
         (!has_own_shell).then(|| format!("/bin/sh -c {command}"))
     }
 
-    fn start(&mut self, step: u32, text: &str, instruction: Option<(usize, usize)>) -> Vec<Value> {
-        self.current = step;
+    /// Returns the messages for a step that has started: its instruction, after the earlier lines of its
+    /// stage that the client has not seen. `text` is the builder's own description of the step.
+    fn start(&mut self, step: u32, text: &str, instruction: Option<Instruction>) -> Vec<Value> {
+        self.current_step = step;
         let mut lines = match instruction {
-            Some((stage, position)) => self.show(stage, position + 1),
+            Some(Instruction { stage, position }) => self.take_unseen_lines(stage, position + 1),
             None => Vec::new(),
         };
         if lines.is_empty() {
@@ -119,35 +146,41 @@ impl Steps {
             // base image has a trigger.
             lines.push(text.to_owned());
         }
-        let name = lines.iter().rfind(|line| !line.starts_with(' ')).cloned().unwrap_or_default();
-        self.names.insert(step, name);
+        // The heading is the last line, except that ` ---> ID` can follow `FROM`.
+        let heading = lines.iter().rfind(|line| !line.starts_with(' ')).cloned().unwrap_or_default();
+        self.headings.insert(step, heading);
         lines.iter().map(|line| text_message(line)).collect()
     }
 
-    /// Returns the stage and the position in it of a step that has started.
-    fn find_instruction(&self, progress: &BuildProgress) -> Option<(usize, usize)> {
+    /// Returns the instruction of a step that has started, or `None` if the Dockerfile has none for it.
+    fn find_instruction(&self, progress: &BuildProgress) -> Option<Instruction> {
         let image = &progress.pulled_image;
+        // A pull belongs to the `FROM` of the first stage that is based on this image and has shown nothing
+        // yet.
         if !image.is_empty() {
-            let is_base =
+            let waits_for_image =
                 |stage: &Stage| stage.shown == 0 && !stage.content.skipped && stage.content.image == *image;
-            return Some((self.stages.iter().position(is_base)?, 0));
+            return Some(Instruction { stage: self.stages.iter().position(waits_for_image)?, position: 0 });
         }
-        let index = progress.stage? as usize;
-        let last = self.stages.get(index)?.content.instructions.len().checked_sub(1)?;
-        // The triggers (`ONBUILD`) of the base image come first, and are not in the Dockerfile. Position 0 is
-        // `FROM`.
-        // `remaining` is the number of instructions after this one, so the position is counted from the end.
-        let position = last.checked_sub(progress.remaining as usize)?;
-        (position > 0).then_some((index, position))
+        let stage = progress.stage? as usize;
+        // The builder reports how many instructions follow this one, so the position is counted from the end:
+        // in `FROM, ENV, RUN, CMD`, one remaining instruction means `RUN`, at position 2.
+        let last_position = self.stages.get(stage)?.content.instructions.len().checked_sub(1)?;
+        let position = last_position.checked_sub(progress.remaining as usize)?;
+        // The triggers (`ONBUILD`) of the base image run before the instruction at position 1. So a result of
+        // 0 or less means a trigger, which is not in the Dockerfile.
+        (position > 0).then_some(Instruction { stage, position })
     }
 
-    /// Returns lines for the instructions of a stage before `end` that the client has not seen.
-    fn show(&mut self, index: usize, end: usize) -> Vec<String> {
+    /// Returns the lines that the client has not seen yet for the instructions of the stage `index` before
+    /// the position `end`, and marks them as shown.
+    fn take_unseen_lines(&mut self, index: usize, end: usize) -> Vec<String> {
         let Some(stage) = self.stages.get(index) else { return Vec::new() };
         let end = end.min(stage.content.instructions.len());
         let mut lines = Vec::new();
         for (position, text) in stage.content.instructions.iter().enumerate().take(end).skip(stage.shown) {
             lines.push(self.describe_instruction(stage.offset + position, text));
+            // As in Docker, the id of the base image follows `FROM`.
             if position == 0 && !stage.content.image_id.is_empty() {
                 lines.push(format!(" ---> {}", short_id(&stage.content.image_id)));
             }
@@ -157,7 +190,7 @@ impl Steps {
     }
 
     fn describe_instruction(&self, index: usize, text: &str) -> String {
-        format!("Step {}/{} : {text}", index + 1, self.count)
+        format!("Step {}/{} : {text}", index + 1, self.instruction_count)
     }
 }
 
