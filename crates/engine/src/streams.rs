@@ -1,4 +1,9 @@
-//! Streams of input and output between a client and a process in a container.
+//! Copies input and output between a client's connection and a process in a container, for `docker attach`
+//! and `docker exec`.
+//!
+//! The other side is a stream of frames to and from the container's node. Input has flow control: the node
+//! reports how many bytes the process has consumed, and `send_input` stays at most a window ahead of that
+//! number.
 
 mod connection;
 mod logs;
@@ -42,8 +47,8 @@ pub(crate) struct Input<R = ClientInput> {
     pub(crate) stream: R,
     /// Keys with which the user detaches from a terminal.
     pub(crate) detach_keys: Option<DetachKeys>,
-    /// True if the client detaches at the end of its input, because the input of the process stays open for
-    /// others.
+    /// True if the client detaches at the end of its input. This is for a process whose input stays open for
+    /// other clients, so that the end of this client's input would not end it.
     pub(crate) detaches_at_end: bool,
 }
 
@@ -63,6 +68,7 @@ pub(crate) async fn forward<W: AsyncWrite + Unpin>(
             None => std::future::pending().await,
         }
     };
+    // `sending` completes only if the client detaches. In all other cases, the output decides the outcome.
     tokio::select! {
         outcome = forward_output(output, frames, &consumed_sender) => outcome,
         Detached = sending => Outcome::Detached,
@@ -100,9 +106,10 @@ async fn send_input<R: AsyncRead + Unpin>(
             // Flow control: at most `INPUT_WINDOW_SIZE` bytes are sent ahead of what the process has
             // consumed, so that input does not delay other frames.
             sent += chunk.len() as u64;
-            let has_room = |consumed: &u64| sent.saturating_sub(*consumed) <= INPUT_WINDOW_SIZE as u64;
+            let fits_into_window =
+                |consumed: &u64| sent.saturating_sub(*consumed) <= INPUT_WINDOW_SIZE as u64;
             // These fail only if the interaction has ended, which `forward_output` reports.
-            let _ = consumed.wait_for(has_room).await;
+            let _ = consumed.wait_for(fits_into_window).await;
             let _ = sender.send(client_frame::Frame::Input(chunk).into()).await;
         }
         if is_detached {
@@ -114,6 +121,7 @@ async fn send_input<R: AsyncRead + Unpin>(
     if detaches_at_end && consumed.wait_for(|consumed| *consumed >= sent).await.is_ok() {
         return Detached;
     }
+    // The input has ended, but the client still receives output.
     std::future::pending().await
 }
 

@@ -3,9 +3,10 @@
 //!
 //! * `services`, `tasks`, `nodes`, `files` (secrets and configs), `logs`, `cluster` (the swarm itself):
 //!   routes
-//! * `schema`: services in the format of the API; `describe`: converts Wharf's specs to it; `change`: applies
-//!   requests to Wharf's specs; `posted`: keeps what clients wrote; `old_clients`: keeps what they do not
-//!   know
+//! * `schema`: Docker's format of services; `describe`: converts Wharf's specs to that format; `change`:
+//!   applies a client's spec to Wharf's spec
+//! * `posted`: lets clients read a spec back exactly as they sent it; `old_clients`: preserves the settings
+//!   that an old client does not know
 //! * `references`, `names`, `images`: objects that services name; `removals`: waits until removed services
 //!   release them
 
@@ -74,11 +75,11 @@ pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
 
 /// Returns Docker's id of a service or task.
 fn swarm_id(id: &str) -> String {
-    // Ids of services and tasks have the same form.
+    // Ids of services and tasks have the same form, so `ServiceId` parses both.
     id.parse().map_or_else(|_| String::new(), |id: ServiceId| ids::swarm_id(id.0))
 }
 
-/// Returns Wharf's id of a service or task.
+/// Returns Wharf's id of a service or task, from the number that its Docker id contains.
 fn wharf_id(number: u64) -> String {
     ServiceId(number).to_string()
 }
@@ -108,8 +109,9 @@ fn to_json(value: &impl Serialize) -> Result<Value, ApiError> {
         .map_err(|error| ApiError::internal(format!("cannot encode the response: {error}")))
 }
 
-/// Returns a version for an object that has no number of its own: a hash of the settings that clients can
-/// change. Clients send it back with a change. It has 53 bits, because JavaScript has no longer integers.
+/// Returns a version for an object that has no version number of its own: a hash of the settings that clients
+/// can change. Clients send it back with a change, which `check_version` checks. The hash is cut to 53 bits,
+/// because JavaScript cannot represent larger integers exactly.
 fn settings_version(settings: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     settings.hash(&mut hasher);

@@ -42,6 +42,7 @@ pub(crate) async fn route(engine: &Arc<Engine>, mut call: Call) -> Reply {
         }
         (_, path) => match path.strip_prefix("plugins/") {
             Some(rest) => {
+                // The path has the form `plugins/NAME/ACTION` or `plugins/NAME`.
                 let name = rest.rsplit_once('/').map_or(rest, |(name, _)| name);
                 Err(ApiError::not_found(format!("plugin \"{name}\" not found")))
             }
@@ -61,7 +62,7 @@ fn ping(engine: &Engine) -> Response {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-store, must-revalidate"));
     headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
-    // `docker` 20.10 uses BuildKit only with this version.
+    // `docker` 20.10 uses BuildKit only if this header has the value 2.
     headers.insert("Builder-Version", HeaderValue::from_static("2"));
     headers.insert("Swarm", HeaderValue::from_static(swarm));
     response
@@ -92,7 +93,8 @@ fn version() -> Reply {
         ],
         "Version": DOCKER_VERSION,
     });
-    // Older clients read the details at the top level.
+    // Older clients read the details at the top level. `Experimental` is left out, because it is a string in
+    // the details, but a Boolean at the top level.
     if let (Some(answer), Some(details)) = (answer.as_object_mut(), details.as_object()) {
         answer.extend(
             details
@@ -139,6 +141,7 @@ pub(crate) async fn measure_disk_usage(engine: &Engine) -> Result<NodeDetails, A
     let nodes: Vec<Node> = engine.get(list_request(Kind::Node)).await?;
     let nodes = nodes.into_iter().filter(|node| node.state() == Some(NodeState::Ready)).map(|node| node.id);
     let measured = stream::iter(nodes.map(measure)).buffer_unordered(MAX_MEASURING_NODES);
+    // A node that fails to answer counts as empty.
     let add = |sum, node: Result<NodeDetails, ApiError>| ready(add_sizes(sum, node.unwrap_or_default()));
     Ok(measured.fold(NodeDetails::default(), add).await)
 }

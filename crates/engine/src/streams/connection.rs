@@ -28,12 +28,15 @@ pub(crate) type ClientOutput = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// Connection that becomes a stream when the response has been sent.
 pub(crate) enum Connection {
+    /// The client has asked for an upgrade, and the raw connection is used.
     Upgrade(OnUpgrade),
+    /// The input is the body of the request, and the output is the body of the response.
     Bodies(ClientInput, ClientOutput),
 }
 
-/// Returns the type of a stream. A `multiplexed` stream marks which data is output and which is error output.
-/// Clients of older versions know only one type.
+/// Returns the content type of a stream. In a `multiplexed` stream, a header before each chunk says whether
+/// it is standard output or standard error. Clients before API version 1.42 know only the type `RAW`, and get
+/// it for both forms.
 pub(crate) fn media_type(multiplexed: bool, version: ApiVersion) -> &'static str {
     if multiplexed && version >= ApiVersion(42) { MULTIPLEXED } else { RAW }
 }
@@ -49,10 +52,11 @@ pub(crate) fn accept(call: &mut Call, multiplexed: bool) -> (Response, Connectio
         return (response, Connection::Upgrade(upgrade));
     }
     let input = call.take_body().into_data_stream().map_err(io::Error::other);
-    // Each end notices when the other end is dropped.
+    // This pipe feeds the body of the response. Dropping the writer ends the body, and writes fail once the
+    // client has disconnected.
     let (writer, reader) = tokio::io::duplex(BODY_BUFFER);
     let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(reader, BODY_BUFFER)));
-    // As in Docker, the type is the same for multiplexed streams.
+    // As in Docker, a response without an upgrade has the type `RAW` even if it is multiplexed.
     reply::set_content_type(&mut response, RAW);
     (response, Connection::Bodies(Box::new(StreamReader::new(input)), Box::new(writer)))
 }

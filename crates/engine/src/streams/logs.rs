@@ -1,4 +1,5 @@
-//! Logs in the format of Docker.
+//! Reads the log of a container or service from the cluster, and encodes it as the stream that `docker logs`
+//! expects.
 
 use std::io;
 
@@ -33,12 +34,14 @@ pub(crate) struct LogOptions {
     pub(crate) follow: bool,
     pub(crate) stdout: bool,
     pub(crate) stderr: bool,
-    /// Nanoseconds since the Unix epoch; 0 means no limit.
+    /// Earliest time of a line, in nanoseconds since the Unix epoch; 0 means no limit.
     pub(crate) since: u64,
+    /// Latest time of a line, in the same form.
     pub(crate) until: u64,
     /// Number of lines from the end.
     pub(crate) tail: Option<u64>,
     pub(crate) timestamps: bool,
+    /// True to put the attributes of each line before it.
     pub(crate) details: bool,
 }
 
@@ -58,7 +61,7 @@ impl LogOptions {
             stderr,
             since: time("since")?,
             until: time("until")?,
-            // As in Docker, every other text means all lines.
+            // As in Docker, a value that is not a number, such as `all`, means all lines.
             tail: call.param("tail").and_then(|tail| tail.parse().ok()),
             timestamps: call.flag("timestamps"),
             details: call.flag("details"),
@@ -80,8 +83,9 @@ pub(crate) async fn read_logs(
         target: target.to_owned(),
         follow: options.follow,
         tail: options.tail,
+        // The cluster compares milliseconds, so both limits are rounded outwards. `LineWriter` then applies
+        // the exact limits.
         since: options.since / MILLI,
-        // The cluster compares milliseconds. `LineWriter` then compares nanoseconds.
         until: options.until.div_ceil(MILLI),
         ..LogsRequest::default()
     };
@@ -96,7 +100,8 @@ pub(crate) async fn read_logs(
                 Err(status) => failure = Some(Err(io::Error::other(status))),
             }
         }
-        // The lines before an error are sent, too. An empty chunk would end the body.
+        // The lines of the batch are sent before its error. An empty chunk is left out, because it would end
+        // the body.
         let lines = (!output.is_empty()).then(|| Ok(output.freeze()));
         stream::iter(lines.into_iter().chain(failure))
     });
@@ -130,7 +135,7 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
         let (source, is_selected) = match entry.stream.as_str() {
             "stdout" => (StdStream::Stdout, options.stdout),
             "stderr" => (StdStream::Stderr, options.stderr),
-            // Notes of the cluster about the log are for users of `wharf`.
+            // Other entries are the cluster's own notes about the log, which only `wharf logs` shows.
             _ => return,
         };
         let is_too_late = options.until > 0 && entry.at > options.until;
@@ -151,7 +156,9 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
         if self.multiplexed {
             put_header(output, source, parts.iter().map(|part| part.len()).sum());
         }
-        parts.iter().for_each(|part| output.extend_from_slice(part));
+        for part in parts {
+            output.extend_from_slice(part);
+        }
     }
 }
 

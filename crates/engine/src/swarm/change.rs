@@ -37,7 +37,7 @@ pub(super) use mounts::new_volumes;
 const STOP_TIMEOUT: Millis = Millis::from_secs(10);
 /// Smallest amount of memory that services can request, as in Docker.
 const MIN_MEMORY: u64 = 4 << 20;
-/// Kinds of devices that names of generic resources mean.
+/// Names of Swarm's generic resources, each with the kind of device that it stands for in Wharf.
 const DEVICE_KINDS: [(&str, &str); 3] =
     [("gpu", "gpu"), ("nvidia-gpu", "nvidia.com/gpu"), ("amd-gpu", "amd.com/gpu")];
 
@@ -60,8 +60,9 @@ pub(super) fn new_spec() -> v1::ServiceSpec {
     spec
 }
 
-/// Returns a spec in the form in which the cluster stores it. Its field `posted` contains what the client
-/// wrote, because clients expect to read it again.
+/// Returns the spec to store: validated, normalized, and with the field `posted` filled in. `written` is the
+/// spec that the client has sent. `posted` records how it differs from Wharf's description of the stored
+/// spec, because clients expect to read back what they wrote.
 ///
 /// # Errors
 /// If a setting is invalid.
@@ -71,10 +72,12 @@ pub(super) fn complete_spec(
     mut written: ServiceSpec,
     references: &References,
 ) -> Result<v1::ServiceSpec, ApiError> {
+    // The round trip through the model validates the spec and gives it the form that the cluster will store.
     let model = model::ServiceSpec::try_from(spec).map_err(|error| ApiError::invalid(error.to_string()))?;
     let mut spec = v1::ServiceSpec::from(&model);
     let shown = convert_spec(full_name, &spec, references);
-    // Clients need the number of tasks, which requests may omit.
+    // The mode is not returned as it was written: a request may omit the number of replicas, but clients need
+    // it. A scheduled job has a mode of its own (see `find_shown_mode`).
     written.mode = schedule::find_shown_mode(&written).unwrap_or_else(|| shown.mode.clone());
     spec.posted = posted::encode(&shown, &written)?;
     Ok(spec)
@@ -130,23 +133,39 @@ pub(super) fn apply_changes(
         set_networks(container, requested_networks(after), context.references)?;
     }
     let mut warnings = change_template(template, &before.task_template, task, context)?;
+    // `allowed_sources` limits who may connect to published ports. Docker's API cannot show it, so a client
+    // that changes ports is reminded of it.
     if before.endpoint_spec != after.endpoint_spec && !spec.allowed_sources.is_empty() {
         warnings.push(
             "x-wharf-allow of this service still applies: its ports are closed to all other addresses"
                 .to_owned(),
         );
     }
-    let priority = after.labels.get(model::PRIORITY_LABEL);
-    if before.labels.get(model::PRIORITY_LABEL) != priority {
-        let parsed = priority.map(|text| model::parse_priority(text)).transpose();
-        let parsed =
-            parsed.map_err(|error| ApiError::invalid(format!("label {}: {error}", model::PRIORITY_LABEL)))?;
-        template.placement.get_or_insert_default().priority = parsed.unwrap_or(0);
-    }
+    change_priority(template, before, after)?;
     warnings.extend(schedule::apply_labels(spec, before, after)?);
     Ok(warnings)
 }
 
+/// Applies a change of the label with the service's priority, for which Docker's API has no field.
+fn change_priority(
+    template: &mut v1::TaskTemplate,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+) -> Result<(), ApiError> {
+    let label = after.labels.get(model::PRIORITY_LABEL);
+    if before.labels.get(model::PRIORITY_LABEL) == label {
+        return Ok(());
+    }
+    let priority = match label {
+        Some(text) => model::parse_priority(text)
+            .map_err(|error| ApiError::invalid(format!("label {}: {error}", model::PRIORITY_LABEL)))?,
+        None => 0,
+    };
+    template.placement.get_or_insert_default().priority = priority;
+    Ok(())
+}
+
+/// Applies the differences in `TaskTemplate`, except for its networks. Returns warnings for the user.
 fn change_template(
     template: &mut v1::TaskTemplate,
     before: &TaskSpec,
@@ -194,6 +213,7 @@ fn convert_mode(mode: &Mode) -> Result<WharfMode, ApiError> {
     let count = |name: &str, count: u64| {
         u32::try_from(count).map_err(|_| ApiError::invalid(format!("Mode.{name}: {count} is too large")))
     };
+    // At most one of the four fields may be set. With none, the service is replicated.
     Ok(match mode {
         Mode { replicated, global: None, replicated_job: None, global_job: None } => {
             let replicas = replicated.as_ref().and_then(|mode| mode.replicas).unwrap_or(1);
@@ -216,11 +236,12 @@ fn convert_mode(mode: &Mode) -> Result<WharfMode, ApiError> {
     })
 }
 
-/// Converts settings of updates or rollbacks. `known` contains the current ones, if the service exists.
+/// Converts the settings of updates or rollbacks. `field` is their name for error messages, and `current` has
+/// the service's present settings.
 fn convert_update_config(
     field: &str,
     config: Option<&UpdateConfig>,
-    known: Option<&v1::UpdateConfig>,
+    current: Option<&v1::UpdateConfig>,
 ) -> Result<Option<v1::UpdateConfig>, ApiError> {
     let Some(config) = config else { return Ok(None) };
     if !(0.0..=1.0).contains(&config.max_failure_ratio) {
@@ -235,10 +256,11 @@ fn convert_update_config(
         delay: to_millis(&format!("{field}.Delay"), config.delay)?,
         failure_action: config.failure_action.clone(),
         monitor,
-        // A request cannot show that the user has chosen the time: `docker service create` also sends the
-        // default if the user has set any other option of updates. So the flag only survives if it was set
-        // and the time is unchanged.
-        monitor_chosen: known.is_some_and(|known| known.monitor_chosen && known.monitor == monitor),
+        // `monitor_chosen` says that a user has chosen the time explicitly, and the rollout then waits that
+        // long after each batch. A request cannot express this, because `docker service create` also sends
+        // the default time whenever any other update option is set. So the flag is never set here, and is
+        // kept only while the time is unchanged.
+        monitor_chosen: current.is_some_and(|current| current.monitor_chosen && current.monitor == monitor),
         max_failure_ppm: (config.max_failure_ratio * 1_000_000.0).round() as u32,
         order: config.order.clone(),
     }))
@@ -260,20 +282,21 @@ fn convert_restart_policy(policy: RestartPolicy) -> Result<v1::RestartPolicy, Ap
 }
 
 fn convert_amounts(field: &str, amounts: &Amounts) -> Result<v1::Reservation, ApiError> {
-    let positive = |name: &str, value: i64| {
+    let not_negative = |name: &str, value: i64| {
         u64::try_from(value)
             .map_err(|_| ApiError::invalid(format!("Resources.{field}.{name} must not be negative")))
     };
-    let memory = positive("MemoryBytes", amounts.memory_bytes)?;
+    let memory = not_negative("MemoryBytes", amounts.memory_bytes)?;
     if memory > 0 && memory < MIN_MEMORY {
         return Err(ApiError::invalid(format!("invalid memory value {memory}: Must be at least 4MiB")));
     }
-    Ok(v1::Reservation { nano_cpus: positive("NanoCPUs", amounts.nano_cpus)?, memory })
+    Ok(v1::Reservation { nano_cpus: not_negative("NanoCPUs", amounts.nano_cpus)?, memory })
 }
 
 /// Replaces the requests for devices, except requests that the API cannot express.
 fn set_devices(container: &mut v1::ContainerSpec, resources: &[GenericResource]) -> Result<(), ApiError> {
     let devices = container.devices.get_or_insert_default();
+    // A request that has no form in Docker's API was not shown to the client, so it stays.
     devices.requests.retain(|request| convert_device_request(request).is_none());
     for resource in resources {
         let request = match (&resource.named_resource_spec, &resource.discrete_resource_spec) {
@@ -309,9 +332,9 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
     for text in &placement.constraints {
         let constraint: Constraint =
             text.parse().map_err(|error| ApiError::invalid(format!("Placement: {error}")))?;
+        // Swarm users write this constraint for services that need the swarm API, which only Docker's
+        // managers offer. In Wharf, every node offers it, so the constraint is dropped.
         if is_for_managers(&constraint) {
-            // Such a constraint is for services that need this API. In Docker, only managers have it; in
-            // Wharf, every node does.
             warnings.push(format!(
                 "constraint {text} is ignored: tasks run on all nodes, also on those without a controller"
             ));
@@ -343,12 +366,13 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
 
 /// Returns whether a constraint excludes workers, such as `node.role==manager` or `node.role!=worker`.
 fn is_for_managers(constraint: &Constraint) -> bool {
-    let is_worker = constraint.value.eq_ignore_ascii_case("worker");
-    let excludes_workers = if constraint.comparison == Comparison::Equal { !is_worker } else { is_worker };
+    let names_worker = constraint.value.eq_ignore_ascii_case("worker");
+    let excludes_workers =
+        if constraint.comparison == Comparison::Equal { !names_worker } else { names_worker };
     constraint.key == NodeProperty::Role && excludes_workers
 }
 
-/// Replaces Docker's id of a node by Wharf's.
+/// Replaces Docker's id of a node by Wharf's in a constraint on `node.id`.
 fn with_node_id(constraint: Constraint) -> Constraint {
     match ids::parse_node_id(&constraint.value) {
         Some(id) if constraint.key == NodeProperty::Id => {
@@ -363,20 +387,22 @@ fn requested_networks(spec: &ServiceSpec) -> &[NetworkAttachment] {
     if spec.task_template.networks.is_empty() { &spec.networks } else { &spec.task_template.networks }
 }
 
+/// Replaces the networks of a container. A network that stays keeps the settings that the API cannot express.
 fn set_networks(
     container: &mut v1::ContainerSpec,
     wanted: &[NetworkAttachment],
     references: &References,
 ) -> Result<(), ApiError> {
-    let mut before = std::mem::take(&mut container.networks);
+    let mut previous = std::mem::take(&mut container.networks);
+    // `bridge` means that the container has its own network namespace. Only `host` or `none` changes that.
     "bridge".clone_into(&mut container.network_mode);
     for network in wanted {
         reject_if(!network.driver_opts.is_empty(), "Networks.DriverOpts is not supported by Wharf")?;
         match references.find_network(&network.target)? {
             FoundNetwork::Predefined(mode) => mode.clone_into(&mut container.network_mode),
             FoundNetwork::Cluster(name) => {
-                let used = before.remove(&name).unwrap_or_default();
-                container.networks.insert(name, v1::NetworkUse { aliases: network.aliases.clone(), ..used });
+                let kept = previous.remove(&name).unwrap_or_default();
+                container.networks.insert(name, v1::NetworkUse { aliases: network.aliases.clone(), ..kept });
             }
         }
     }
@@ -384,34 +410,43 @@ fn set_networks(
 }
 
 /// Converts published ports. Ports that did not change keep settings that the API cannot express.
-fn convert_ports(endpoint: &EndpointSpec, before: &[v1::Port]) -> Result<Vec<v1::Port>, ApiError> {
-    let mut before = before.to_vec();
-    let convert = |port: &Port| {
-        let port = Port { name: String::new(), ..port.clone() };
-        let protocol = if port.protocol.is_empty() { "tcp".to_owned() } else { port.protocol.clone() };
-        let mode =
-            if port.publish_mode.is_empty() { "ingress".to_owned() } else { port.publish_mode.clone() };
-        if !matches!(protocol.as_str(), "tcp" | "udp") {
-            return Err(ApiError::invalid(format!(
-                "EndpointSpec.Ports: the protocol {protocol:?} is not supported by Wharf"
-            )));
-        }
-        let wanted = Port { protocol, publish_mode: mode, ..port };
-        if let Some(index) = before.iter().position(|known| describe_port(known) == wanted) {
-            return Ok(before.swap_remove(index));
-        }
-        Ok(v1::Port {
-            target: wanted.target_port,
-            published: Some(wanted.published_port).filter(|number| *number > 0),
-            protocol: wanted.protocol,
-            mode: wanted.publish_mode,
-            ..v1::Port::default()
-        })
-    };
-    endpoint.ports.iter().map(convert).collect()
+fn convert_ports(endpoint: &EndpointSpec, current: &[v1::Port]) -> Result<Vec<v1::Port>, ApiError> {
+    // Each current port is reused at most once.
+    let mut unmatched = current.to_vec();
+    let mut ports = Vec::new();
+    for port in &endpoint.ports {
+        let wanted = normalize_port(port)?;
+        ports.push(match unmatched.iter().position(|candidate| describe_port(candidate) == wanted) {
+            Some(index) => unmatched.swap_remove(index),
+            None => v1::Port {
+                target: wanted.target_port,
+                // 0 means any free port.
+                published: Some(wanted.published_port).filter(|number| *number > 0),
+                protocol: wanted.protocol,
+                mode: wanted.publish_mode,
+                ..v1::Port::default()
+            },
+        });
+    }
+    Ok(ports)
 }
 
-/// Converts nanoseconds to milliseconds. Less than a millisecond is rounded up to 1.
+/// Returns a client's port in the form of `describe_port`, so that the two can be compared: with Docker's
+/// defaults filled in, and without its name, which Wharf's spec does not have.
+fn normalize_port(port: &Port) -> Result<Port, ApiError> {
+    let protocol = if port.protocol.is_empty() { "tcp".to_owned() } else { port.protocol.clone() };
+    let publish_mode =
+        if port.publish_mode.is_empty() { "ingress".to_owned() } else { port.publish_mode.clone() };
+    if !matches!(protocol.as_str(), "tcp" | "udp") {
+        return Err(ApiError::invalid(format!(
+            "EndpointSpec.Ports: the protocol {protocol:?} is not supported by Wharf"
+        )));
+    }
+    Ok(Port { name: String::new(), protocol, publish_mode, ..*port })
+}
+
+/// Converts nanoseconds to milliseconds, rounding up. `field` is the name for the error about a negative
+/// time.
 fn to_millis(field: &str, nanos: i64) -> Result<u64, ApiError> {
     let nanos =
         u64::try_from(nanos).map_err(|_| ApiError::invalid(format!("{field} must not be negative")))?;

@@ -24,8 +24,26 @@ const NOT_A_MANAGER: &str = "This node is not a swarm manager. Worker nodes can'
                              Use the endpoint of the cluster (see wharf context docker)";
 const ALREADY_JOINED: &str = "This node is already part of a swarm. Wharf manages its nodes: to add one, see wharf token \
                               show; to remove one, use wharf rm node";
+/// Wharf's role for the join token of Docker's workers.
+const WORKER_ROLE: &str = "agent";
+/// Wharf's role for the join token of Docker's managers.
+const MANAGER_ROLE: &str = "controller";
 /// Roles of join tokens, each with the parameter of an update that replaces the token.
-const TOKENS: [(&str, &str); 2] = [("agent", "rotateWorkerToken"), ("controller", "rotateManagerToken")];
+const TOKENS: [(&str, &str); 2] = [(WORKER_ROLE, "rotateWorkerToken"), (MANAGER_ROLE, "rotateManagerToken")];
+
+/// Tokens with which machines join the cluster.
+#[derive(Default)]
+struct JoinTokens {
+    worker: String,
+    manager: String,
+}
+
+impl JoinTokens {
+    /// Returns the version of the swarm. The tokens are its only settings that can change.
+    fn version(&self) -> u64 {
+        settings_version(&[&self.worker, &self.manager])
+    }
+}
 
 pub(super) async fn route(engine: &Arc<Engine>, call: Call, segments: &[&str]) -> Reply {
     match (&call.method, segments) {
@@ -51,12 +69,14 @@ pub(crate) async fn cluster_id(engine: &Engine) -> Result<String, ApiError> {
     Ok(id_of_cluster(&read_rights(engine).await?))
 }
 
+/// Reads the caller's roles. The response also identifies the cluster's first CA.
 async fn read_rights(engine: &Engine) -> Result<GetRightsResponse, ApiError> {
     Ok(engine.api().get_rights(GetRightsRequest::default()).await?.into_inner())
 }
 
 fn id_of_cluster(rights: &GetRightsResponse) -> String {
-    // The creation time is not needed, because each cluster has its own authority.
+    // The last argument is a creation time, which tells objects with the same name apart. It is not needed
+    // here, because each cluster has its own CA.
     ids::object_id("cluster", &rights.first_authority, 0)
 }
 
@@ -65,28 +85,28 @@ fn already_joined() -> ApiError {
 }
 
 /// Returns the join tokens of workers and managers.
-async fn read_tokens(engine: &Engine) -> Result<[String; 2], ApiError> {
-    let show = |(role, _): (&str, &str)| {
+async fn read_tokens(engine: &Engine) -> Result<JoinTokens, ApiError> {
+    let show = |role: &str| {
         let mut api = engine.api();
         let request = ShowTokenRequest { role: role.to_owned() };
         async move { api.show_token(request).await.map(|response| response.into_inner().token) }
     };
-    let [worker, manager] = TOKENS.map(show);
-    let (worker, manager) = tokio::try_join!(worker, manager)?;
-    Ok([worker, manager])
+    let (worker, manager) = tokio::try_join!(show(WORKER_ROLE), show(MANAGER_ROLE))?;
+    Ok(JoinTokens { worker, manager })
 }
 
 async fn inspect(engine: &Arc<Engine>) -> Reply {
+    // Only admins get the tokens. Other users get empty ones instead of an error, because tools such as
+    // Portainer need the rest of the description.
     let rights = read_rights(engine).await?;
-    // Only admins get the tokens. Tools such as Portainer need the rest of the description.
     let is_admin = rights.roles.iter().any(|role| role == "admin");
-    let tokens = if is_admin { read_tokens(engine).await? } else { Default::default() };
+    let tokens = if is_admin { read_tokens(engine).await? } else { JoinTokens::default() };
     let controllers: Vec<Controller> = engine.get(list_request(Kind::Controller)).await?;
     let joined = controllers.iter().map(|controller| controller.joined);
     let created = times::rfc3339(joined.min().unwrap_or(0));
-    let version = settings_version(&tokens);
+    let version = tokens.version();
     let id = id_of_cluster(&rights);
-    let [worker, manager] = tokens;
+    let JoinTokens { worker, manager } = tokens;
     // Wharf has none of these settings. Clients need the fields.
     let spec = json!({
         "Name": "default",
@@ -116,7 +136,7 @@ async fn inspect(engine: &Arc<Engine>) -> Reply {
 
 /// Replaces join tokens. Other settings cannot change.
 async fn update(engine: &Arc<Engine>, call: &Call) -> Reply {
-    check_version(call, settings_version(&read_tokens(engine).await?))?;
+    check_version(call, read_tokens(engine).await?.version())?;
     let roles: Vec<&str> = TOKENS.iter().filter(|(_, flag)| call.flag(flag)).map(|(role, _)| *role).collect();
     if roles.is_empty() {
         return Err(ApiError::unsupported(

@@ -1,4 +1,7 @@
 //! Converts Wharf's specs of services to the format of Docker's API.
+//!
+//! The conversion alone does not return a spec exactly as a client of Docker sent it. So the field `posted`
+//! of Wharf's spec records the differences, and `restore_spec` applies them (see the module `posted`).
 
 mod container;
 
@@ -44,7 +47,7 @@ pub(super) fn restore_spec_with_defaults(
     spec: &v1::ServiceSpec,
     references: &References,
 ) -> ServiceSpec {
-    posted::restore_written(convert_spec(full_name, spec, references), &spec.posted)
+    posted::restore_with_defaults(convert_spec(full_name, spec, references), &spec.posted)
 }
 
 /// Converts the spec of the service with this full name, without regard to what a client wrote.
@@ -66,7 +69,7 @@ pub(super) fn convert_spec(full_name: &str, spec: &v1::ServiceSpec, references: 
         mode: convert_mode(spec.mode.as_ref()),
         update_config: spec.update.as_ref().map(convert_update_config),
         rollback_config: spec.rollback.as_ref().map(convert_update_config),
-        // An older place for the networks, which are in `task_template`.
+        // This field is deprecated. The networks are in `task_template`.
         networks: Vec::new(),
         endpoint_spec: Some(EndpointSpec {
             mode: mode.to_owned(),
@@ -106,13 +109,14 @@ fn convert_update_config(config: &v1::UpdateConfig) -> UpdateConfig {
 
 /// Converts a published port. A port that is chosen from a range has no number yet.
 pub(super) fn describe_port(port: &v1::Port) -> Port {
-    let or = |text: &str, default: &str| if text.is_empty() { default.to_owned() } else { text.to_owned() };
+    let or_default =
+        |text: &str, default: &str| if text.is_empty() { default.to_owned() } else { text.to_owned() };
     Port {
         name: String::new(),
-        protocol: or(&port.protocol, "tcp"),
+        protocol: or_default(&port.protocol, "tcp"),
         target_port: port.target,
         published_port: port.published.unwrap_or(0),
-        publish_mode: or(&port.mode, "host"),
+        publish_mode: or_default(&port.mode, "host"),
     }
 }
 
@@ -141,6 +145,7 @@ fn convert_template(template: &v1::TaskTemplate, references: &References) -> Tas
     }
 }
 
+/// Converts limits and reservations. As in Docker, parts without any value are omitted.
 fn convert_resources(resources: &v1::Resources, container: &v1::ContainerSpec) -> Option<Resources> {
     let amounts = |amounts: Option<v1::Reservation>, pids: u64| Amounts {
         nano_cpus: amounts.map_or(0, |amounts| to_signed(amounts.nano_cpus)),
@@ -154,13 +159,14 @@ fn convert_resources(resources: &v1::Resources, container: &v1::ContainerSpec) -
         ..amounts(resources.reservations, 0)
     };
     let limits = amounts(resources.limits, resources.pids_limit);
-    let some = |amounts: Amounts| (amounts != Amounts::default()).then_some(amounts);
-    let converted = Resources { limits: some(limits), reservations: some(reservations) };
+    let unless_empty = |amounts: Amounts| (amounts != Amounts::default()).then_some(amounts);
+    let converted = Resources { limits: unless_empty(limits), reservations: unless_empty(reservations) };
     (converted != Resources::default()).then_some(converted)
 }
 
-/// Converts a request for devices: for one with a name such as `nvidia.com/gpu=0`, or for a number of devices
-/// of a kind. Docker has no request for all devices of a kind, or for a share.
+/// Converts a request for one named device, such as `nvidia.com/gpu=0`, or for a number of devices of a kind.
+/// Returns `None` for requests that Docker cannot express: for a fraction of a device (`share`), or for all
+/// devices of a kind (no `count`).
 pub(super) fn convert_device_request(request: &v1::DeviceRequest) -> Option<GenericResource> {
     if request.share > 0 {
         return None;
@@ -187,7 +193,8 @@ fn convert_placement(placement: &v1::Placement) -> Placement {
     }
 }
 
-/// Converts a constraint. Docker's clients see other ids of nodes than Wharf's.
+/// Converts a constraint. In `node.id==ID`, Wharf's id of the node is replaced by the id that Docker's
+/// clients see.
 fn convert_constraint(text: &str) -> String {
     match text.parse::<Constraint>() {
         Ok(Constraint { key: NodeProperty::Id, comparison, value }) => {
@@ -214,6 +221,7 @@ fn convert_networks(container: &v1::ContainerSpec, references: &References) -> V
     container.networks.iter().map(attachment).collect()
 }
 
+/// Converts the log settings. Returns `None` if they are all defaults.
 fn convert_log_driver(logging: &v1::LogConfig) -> Option<LogDriver> {
     let mut options = logging.options.clone();
     if logging.max_size != DEFAULT_LOG_SIZE {

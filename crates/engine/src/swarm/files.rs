@@ -1,5 +1,5 @@
-//! Routes below `/secrets` and `/configs`. Both have the same form, but the content of a secret is never
-//! returned.
+//! Routes below `/secrets` and `/configs`. Wharf stores both as a `StoredFile`, and both have the same form
+//! in the API, except that the content of a secret is never returned.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -87,6 +87,7 @@ pub(super) async fn route(engine: &Arc<Engine>, call: Call, kind: Kind, segments
     }
 }
 
+/// Reads the secrets or configs with these names, or all of them if `names` is empty.
 async fn read(engine: &Engine, kind: Kind, names: Vec<String>) -> Result<Vec<v1::StoredFile>, ApiError> {
     let kind = match kind {
         Kind::Secret => v1::Kind::Secret,
@@ -114,6 +115,7 @@ fn describe(file: &v1::StoredFile) -> Value {
         "UpdatedAt": times::rfc3339(file.updated),
         "Spec": { "Name": file.name, "Labels": file.labels },
     });
+    // The controllers send the content only for configs.
     if let Some(data) = &file.data {
         value["Spec"]["Data"] = json!(BASE64_STANDARD.encode(data));
     }
@@ -166,8 +168,8 @@ async fn create(engine: &Arc<Engine>, mut call: Call, kind: Kind) -> Reply {
     reply::json(StatusCode::CREATED, &json!({ "ID": id }))
 }
 
-/// Changes the labels. As in Docker, the content cannot change: the controller rejects other content than the
-/// stored one.
+/// Changes the labels. As in Docker, the content cannot change. If the request has content, it is passed on,
+/// and the controller rejects it unless it equals the stored content.
 async fn update(engine: &Arc<Engine>, mut call: Call, kind: Kind, name: &str) -> Reply {
     let file = find(engine, kind, name).await?;
     check_version(&call, version(&file))?;

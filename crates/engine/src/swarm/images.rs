@@ -26,9 +26,12 @@ pub(super) struct FoundImage {
     pub(super) warning: Option<String>,
 }
 
-/// Finds the image of a service. Images of this endpoint have precedence over images in registries, because
-/// they may exist only here. If the request has credentials, the image is stored for the endpoint, so that
-/// nodes need no credentials.
+/// Finds the image of a service. The first of these that applies is used:
+///
+/// 1. If the request has credentials, the image is pulled into the cluster's registry, so that nodes need no
+///    credentials. A failed pull is only a warning.
+/// 2. An image that the cluster's registry has under this name, because it may exist only there.
+/// 3. The name itself, with Docker Hub as the default registry.
 pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<FoundImage, ApiError> {
     reject_if(!is_valid(name), format_args!("ContainerSpec: {name:?} is not a valid repository/tag"))?;
     let mut warning = None;
@@ -45,7 +48,8 @@ pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<Fou
         Ok(Some(image)) => Ok(FoundImage { name: image.reference, warning }),
         Ok(None) => Ok(FoundImage { name: full_name(name), warning }),
         Err(error) if error.status == StatusCode::BAD_REQUEST => Err(error),
-        // With its registry, the name cannot lead to a stranger's image.
+        // It is unknown whether the cluster has the image. A name with a registry is not ambiguous, so it can
+        // be used anyway. Any other name could lead to a stranger's image on Docker Hub, and fails.
         Err(_) if explicit_registry(name).is_some() => Ok(FoundImage { name: full_name(name), warning }),
         Err(error) => {
             let message = format!(
@@ -57,22 +61,27 @@ pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<Fou
     }
 }
 
-/// Refuses to give a service the image of Docker Hub in place of one that this endpoint has had under the
-/// same name, for example before its registry was lost. `written` has the previous and the new name in the
-/// client's words.
-pub(super) async fn reject_move(
+/// Rejects an update in which an unchanged image name would now resolve to Docker Hub instead of the
+/// cluster's registry, for example because that registry has lost the image.
+///
+/// `current` and `found` are the resolved images before and after the update. `previous_name` and `name` are
+/// the names as the client wrote them.
+pub(super) async fn reject_switch_to_docker_hub(
     engine: &Engine,
     current: &str,
-    written: [&str; 2],
     found: &FoundImage,
+    previous_name: &str,
+    name: &str,
 ) -> Result<(), ApiError> {
-    let [before, name] = written.map(strip_digest);
-    let moves_to_docker_hub =
+    let name = strip_digest(name);
+    let switches_to_docker_hub =
         image_registry(current) != DOCKER_HUB && image_registry(&found.name) == DOCKER_HUB;
-    if !moves_to_docker_hub || full_name(before) != full_name(name) {
+    let is_same_name = full_name(strip_digest(previous_name)) == full_name(name);
+    if !(switches_to_docker_hub && is_same_name) {
         return Ok(());
     }
-    // The user agrees to the change by pulling the image.
+    // A user agrees to the switch with `docker pull`, after which the cluster has an image of this name
+    // again.
     if images::find_if_stored(engine, name).await?.is_some() {
         return Ok(());
     }
@@ -85,6 +94,7 @@ pub(super) async fn reject_move(
 
 /// Returns whether an image name has only characters that registries accept.
 fn is_valid(name: &str) -> bool {
+    // The repository of `docker.io/library/web:1` is `library/web`.
     let name = full_name(name);
     let repository = name.split_once('/').map_or("", |(_, repository)| repository);
     let repository = repository.split([':', '@']).next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Logs of services and tasks.
+//! `docker service logs`: the log of a whole service or of one task.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -33,9 +33,11 @@ fn has_terminal(template: &v1::TaskTemplate) -> bool {
     terminal.is_some_and(|terminal| terminal.tty)
 }
 
-/// Sends the log of a service or task. If it is `multiplexed`, each part begins with a header that tells
-/// standard output from standard error. A terminal has only one stream. Clients find the task of a line by
-/// its details.
+/// Sends the log of `target`, which is the full name of a service or the id of a task. `service` is Wharf's
+/// id of the service.
+///
+/// If the log is `multiplexed`, each part begins with a header that tells standard output from standard
+/// error. That is not possible with a terminal, which has only one stream.
 async fn send(
     engine: &Arc<Engine>,
     call: &Call,
@@ -47,6 +49,7 @@ async fn send(
     let nodes: HashMap<String, String> =
         if options.details { nodes::ids_by_name(engine).await? } else { HashMap::new() };
     let service = swarm_id(service);
+    // Clients read the node and task of each line from these attributes.
     let details = move |entry: &LogEntry| {
         let node = nodes.get(&entry.node).map_or("", String::as_str);
         format!(

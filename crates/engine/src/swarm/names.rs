@@ -12,20 +12,19 @@ pub(crate) use wharf_proto::docker_names::{service_name, stack_namespace};
 /// this stack: `shop_web` becomes `shop/web`. All other services are in the stack `docker`, also services
 /// whose label names one of the reserved stacks `run` and `docker`.
 pub(super) fn full_name(name: &str, labels: &BTreeMap<String, String>) -> String {
-    let stack =
-        labels.get(NAMESPACE_LABEL).filter(|stack| ![RUN_STACK, DEFAULT_STACK].contains(&stack.as_str()));
-    let in_stack =
-        stack.and_then(|stack| Some((stack, name.strip_prefix(stack.as_str())?.strip_prefix('_')?)));
-    match in_stack {
-        Some((stack, rest)) if !stack.is_empty() && rest.starts_with(|c: char| c.is_ascii_alphanumeric()) => {
-            format!("{stack}/{rest}")
-        }
-        _ => format!("{DEFAULT_STACK}/{name}"),
+    if let Some(stack) = labels.get(NAMESPACE_LABEL)
+        && !["", RUN_STACK, DEFAULT_STACK].contains(&stack.as_str())
+        && let Some(suffix) = name.strip_prefix(stack.as_str())
+        && let Some(service) = suffix.strip_prefix('_')
+        && service.starts_with(|c: char| c.is_ascii_alphanumeric())
+    {
+        return format!("{stack}/{service}");
     }
+    format!("{DEFAULT_STACK}/{name}")
 }
 
-/// Returns whether a service stands for a single container, such as one of `docker run`. Docker has no
-/// service for it.
+/// Returns whether a service is in the stack `run`. Wharf stores each container of `docker run` and `wharf
+/// run` as such a service, which must not appear among the services of the swarm.
 pub(super) fn is_run(full_name: &str) -> bool {
     full_name.strip_prefix(RUN_STACK).is_some_and(|rest| rest.starts_with('/'))
 }

@@ -1,5 +1,9 @@
-//! Routes below `/nodes`. A machine with an agent and a controller is one node, and a machine with a
-//! controller alone is a manager that runs no tasks.
+//! Routes below `/nodes`.
+//!
+//! Wharf has separate records for agents (`v1::Node`) and controllers. Docker has one node per machine, which
+//! is a worker or a manager. So a machine with an agent and a controller is one node, and a machine with a
+//! controller alone is a manager that runs no tasks. A demoted controller has no vote in Raft, and is shown
+//! as a worker.
 
 mod describe;
 
@@ -170,7 +174,8 @@ async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
     if !matches!(after.role.as_str(), "manager" | "worker") {
         return Err(ApiError::invalid(format!("invalid Role: {:?}", after.role)));
     }
-    // Checked before anything changes.
+    // Labels and availability belong to the agent. This is checked first, so that an invalid request does not
+    // change the role either.
     let changes_agent = before.labels != after.labels || before.availability != after.availability;
     if changes_agent && node.agent.is_none() {
         let message = format!("node {} runs no tasks, so only its role can change", node.name());

@@ -44,8 +44,8 @@ const MOUNT_SETTINGS: [NewerSetting; 6] = [
 ];
 const MOUNTS: &str = "/ContainerSpec/Mounts";
 
-/// Copies settings from the shown spec to a posted spec, if the posted spec lacks them and the client is too
-/// old to know them.
+/// Copies the settings that a client with this API `version` cannot know from `shown`, the service's present
+/// spec, to `posted`, the spec that the client has sent.
 pub(super) fn keep_newer_settings(
     version: ApiVersion,
     shown: &ServiceSpec,
@@ -55,11 +55,13 @@ pub(super) fn keep_newer_settings(
     let before = serde_json::to_value(&shown.task_template).map_err(failed)?;
     let mut after = serde_json::to_value(&posted.task_template).map_err(failed)?;
     let mut is_changed = copy_settings(version, &TASK_SETTINGS, &before, &mut after);
-    let known = before.pointer(MOUNTS).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    for mount in after.pointer_mut(MOUNTS).and_then(Value::as_array_mut).into_iter().flatten() {
-        let is_same = |old: &&Value| ["Type", "Source", "Target"].iter().all(|key| old[key] == mount[key]);
-        if let Some(old) = known.iter().find(is_same) {
-            is_changed |= copy_settings(version, &MOUNT_SETTINGS, old, mount);
+    // Mounts are a list, so each posted mount is first matched with a shown one.
+    let shown_mounts = before.pointer(MOUNTS).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    if let Some(Value::Array(posted_mounts)) = after.pointer_mut(MOUNTS) {
+        for posted_mount in posted_mounts {
+            if let Some(shown_mount) = shown_mounts.iter().find(|mount| is_same_mount(mount, posted_mount)) {
+                is_changed |= copy_settings(version, &MOUNT_SETTINGS, shown_mount, posted_mount);
+            }
         }
     }
     if is_changed {
@@ -68,10 +70,17 @@ pub(super) fn keep_newer_settings(
     Ok(())
 }
 
-/// Copies the settings that are newer than the client's `version`, set in `from` and not set in `to`. Returns
-/// whether it has copied any. If `to` lacks the whole object of a setting, the client has removed it, and it
-/// stays missing.
+fn is_same_mount(left: &Value, right: &Value) -> bool {
+    ["Type", "Source", "Target"].iter().all(|key| left[key] == right[key])
+}
+
+/// Copies each setting that is newer than the client's `version`, set in `from`, and not set in `to`. Returns
+/// whether it has copied any.
+///
+/// If `to` lacks the whole object that contains a setting, such as `Healthcheck`, the client has removed that
+/// object on purpose, so the setting is not copied.
 fn copy_settings(version: ApiVersion, settings: &[NewerSetting], from: &Value, to: &mut Value) -> bool {
+    // A setting that the client has not sent was parsed as its default: `null`, `false` or 0.
     let is_set = |value: &&Value| !value.is_null() && **value != false && **value != 0;
     let mut is_changed = false;
     for NewerSetting { path, key, .. } in settings.iter().filter(|setting| version < setting.since) {

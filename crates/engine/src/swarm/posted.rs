@@ -13,7 +13,8 @@ use super::schema::ServiceSpec;
 use crate::error::ApiError;
 use crate::images::short_name;
 
-/// Largest size of the stored differences in bytes. Without them, clients read the settings in Wharf's form.
+/// Largest size of the stored differences in bytes. If they are larger, none are stored, and clients read the
+/// settings in Wharf's form.
 const MAX_SIZE: usize = 100 << 10;
 /// Stored text if there are no differences. It is not empty, because an empty text means that no client of
 /// Docker has written the spec.
@@ -45,16 +46,17 @@ pub(super) fn restore(shown: ServiceSpec, encoded: &str) -> ServiceSpec {
     apply_all(shown, serde_json::from_str(encoded).unwrap_or_default())
 }
 
-/// Returns the spec as the client wrote it, together with the values of settings that the client did not
-/// write.
-pub(super) fn restore_written(shown: ServiceSpec, encoded: &str) -> ServiceSpec {
+/// Works like `restore`, except for the settings that the client left out: they keep the values of Wharf's
+/// spec instead of being removed.
+pub(super) fn restore_with_defaults(shown: ServiceSpec, encoded: &str) -> ServiceSpec {
     let mut differences: Vec<Difference> = serde_json::from_str(encoded).unwrap_or_default();
     differences.retain(|difference| !difference.posted.is_null());
     apply_all(shown, differences)
 }
 
-/// Returns the name of a service's image as the client wrote it, or the short form of `image`, which the spec
-/// contains.
+/// Returns the name of a service's image as the client wrote it. `image` is the name in Wharf's spec, and
+/// `encoded` the stored differences. If no difference applies to this image, returns the short form of
+/// `image`.
 #[must_use]
 pub fn read_image_name(image: &str, encoded: &str) -> String {
     let shown = short_name(image);
@@ -83,6 +85,8 @@ fn to_value(settings: &impl Serialize) -> Result<Value, ApiError> {
         .map_err(|error| ApiError::internal(format!("cannot encode the service: {error}")))
 }
 
+/// Compares two JSON values recursively, and appends their differences. `path` leads to these values. Objects
+/// are compared field by field, and all other values, including lists, as a whole.
 fn find_differences(
     path: &mut Vec<String>,
     shown: &Value,
@@ -91,10 +95,11 @@ fn find_differences(
 ) {
     match (shown, posted) {
         (shown, posted) if shown == posted => {}
-        // A service has one mode, so the fields of two modes must never be combined.
+        // `Mode` is compared as a whole, too. With one difference per field, a later change of the mode could
+        // restore a spec that has two modes.
         (Value::Object(shown), Value::Object(posted)) if *path != ["Mode"] => {
-            let new = posted.keys().filter(|key| !shown.contains_key(*key));
-            for key in shown.keys().chain(new) {
+            let only_posted = posted.keys().filter(|key| !shown.contains_key(*key));
+            for key in shown.keys().chain(only_posted) {
                 let value = |fields: &Map<String, Value>| fields.get(key).cloned().unwrap_or_default();
                 path.push(key.clone());
                 find_differences(path, &value(shown), &value(posted), differences);
@@ -110,11 +115,13 @@ fn find_differences(
     }
 }
 
+/// Replaces the shown value of one setting by the posted value.
 fn apply_difference(spec: &mut Value, difference: Difference) {
     let Difference { mut path, shown, posted } = difference;
     let Some(name) = path.pop() else { return };
     let parent = path.iter().try_fold(spec, |value, name| value.get_mut(name));
     let Some(Value::Object(fields)) = parent else { return };
+    // The setting has changed since the client wrote it, so the posted value is outdated.
     if fields.get(&name).unwrap_or(&Value::Null) != &shown {
         return;
     }
@@ -158,7 +165,7 @@ mod tests {
         let restored = restore(changed.clone(), &encoded);
         assert_eq!(restored.update_config, changed.update_config);
         assert_eq!(restored.task_template, posted.task_template);
-        assert_eq!(restore_written(shown.clone(), &encoded).update_config, shown.update_config);
+        assert_eq!(restore_with_defaults(shown.clone(), &encoded).update_config, shown.update_config);
     }
 
     #[test]

@@ -49,12 +49,11 @@ impl FileNames {
                 .filter_map(|template| template.container.as_ref())
                 .flat_map(|container| &container.files)
             {
-                let names = if file.kind == FileKind::Secret.keyword() {
-                    &mut names.secrets
+                if file.kind == FileKind::Secret.keyword() {
+                    names.secrets.insert(file.source.clone());
                 } else {
-                    &mut names.configs
-                };
-                names.insert(file.source.clone());
+                    names.configs.insert(file.source.clone());
+                }
             }
         }
         names
@@ -81,6 +80,7 @@ impl References {
 
     /// Returns the id of the network with this full name.
     pub(super) fn network_id(&self, name: &str) -> String {
+        // A name that the cluster does not have is taken for a predefined network, such as `host`.
         let network = self.networks.iter().find(|network| network.name == name);
         network.map_or_else(|| networks::id_of_predefined(name), networks::id_of)
     }
@@ -131,9 +131,10 @@ async fn read_files(
     if names.is_empty() {
         return Ok(Vec::new());
     }
+    // An empty list of names selects all objects.
     let names = if names.len() > MAX_NAMES { Vec::new() } else { names.into_iter().collect() };
     match engine.get(GetRequest { names, ..list_request(kind) }).await {
-        // One of the names does not exist.
+        // A single name that does not exist fails the whole request, so all objects are read instead.
         Err(error) if error.status == StatusCode::NOT_FOUND => engine.get(list_request(kind)).await,
         result => result,
     }

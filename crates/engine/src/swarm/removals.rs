@@ -14,9 +14,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks whether the services are deleted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until the services that use a network, secret or config are deleted, if all of them are being
-/// removed. `users` are their full names. Also returns after [`STOP_TIMEOUT`]: the removal that follows then
-/// fails with the reason.
+/// Waits until the services that use a network, secret or config are deleted. `users` are their full names.
+///
+/// Returns at once if one of them is not being removed, because waiting would not free the object. Also
+/// returns after [`STOP_TIMEOUT`]. In both cases, the caller's removal of the object then fails with the
+/// reason.
 pub(crate) async fn wait_for_removed_services(
     engine: &Engine,
     users: &BTreeSet<String>,
@@ -34,9 +36,8 @@ pub(crate) async fn wait_for_removed_services(
 
 /// Returns whether users of an object exist, and all of them are being removed.
 fn are_being_removed(services: &[Service], users: &BTreeSet<String>) -> bool {
-    let mut states =
-        services.iter().filter(|service| users.contains(&service.name)).map(|service| service.removing);
-    states.next().is_some_and(|first| first && states.all(|removing| removing))
+    let mut remaining = services.iter().filter(|service| users.contains(&service.name)).peekable();
+    remaining.peek().is_some() && remaining.all(|service| service.removing)
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub(super) struct ServiceSpec {
     pub(super) endpoint_spec: Option<EndpointSpec>,
 }
 
+/// Marks a global service or job, which has no further settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Global {}
 
@@ -54,9 +55,10 @@ pub(super) struct UpdateConfig {
 pub(super) struct TaskSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub(super) container_spec: Option<ContainerSpec>,
-    /// Rejected, like the next field.
+    /// Settings of a plugin service, which Wharf rejects.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) plugin_spec: Option<Value>,
+    /// Settings for the runtime `attachment`. Wharf rejects that runtime, and does not use this field.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) network_attachment_spec: Option<Value>,
     #[serde(skip_serializing_if = "is_default")]

@@ -44,8 +44,8 @@ pub(super) async fn route(engine: &Arc<Engine>, call: Call, segments: &[&str]) -
     }
 }
 
-/// Reads the services with these names or Wharf's ids, or all services if `names` is empty. Containers that
-/// are not part of a service are omitted.
+/// Reads the services with these full names or Wharf's ids, or all services if `names` is empty. Omits the
+/// services that only represent a container of `docker run` or `wharf run`.
 pub(super) async fn read(engine: &Engine, names: Vec<String>) -> Result<Vec<v1::Service>, ApiError> {
     let services: Vec<v1::Service> = engine.get(GetRequest { names, ..list_request(Kind::Service) }).await?;
     Ok(services.into_iter().filter(|service| !is_run(&service.name)).collect())
@@ -64,7 +64,8 @@ pub(super) async fn find(engine: &Engine, text: &str) -> Result<v1::Service, Api
         Err(error) if error.status == StatusCode::NOT_FOUND => return Err(missing()),
         services => services?,
     };
-    // In Docker, a service disappears at once, and its tasks stop later.
+    // In Docker, a removed service disappears at once, and its tasks stop later. So a service that is being
+    // removed is not found.
     let existing: Vec<v1::Service> = services.into_iter().filter(|service| !service.removing).collect();
     let found = ids::find(&existing, text, service_id, |service, name| service_name(&service.name) == name)?;
     found.cloned().ok_or_else(missing)

@@ -78,8 +78,9 @@ pub(super) async fn find(engine: &Engine, text: &str) -> Result<ServiceTask, Api
         Err(error) if error.status == StatusCode::NOT_FOUND => return Err(missing()),
         tasks => tasks?,
     };
-    // All tasks of a slot have the same name, which means the one that runs, else the newest. The newest
-    // comes first here.
+    // All tasks of a slot have the same name, and `ids::find` takes the first match. The name should mean the
+    // running task, or else the newest. The controller has sent the newest first, and this stable sort moves
+    // the running tasks to the front.
     tasks.sort_by_key(|task| !task.is_starting_or_running());
     let found = ids::find(
         &tasks,
@@ -93,6 +94,7 @@ pub(super) async fn find(engine: &Engine, text: &str) -> Result<ServiceTask, Api
     Ok(ServiceTask { task, service: Arc::new(service) })
 }
 
+/// Reads tasks, without those that represent a container of `docker run` or `wharf run`.
 async fn read(engine: &Engine, request: GetRequest) -> Result<Vec<v1::Task>, ApiError> {
     Ok(engine.get::<v1::Task>(request).await?.into_iter().filter(|task| !is_run(&task.service)).collect())
 }
@@ -115,8 +117,8 @@ async fn read_selected(engine: &Engine, filters: &Filters) -> Result<Vec<Service
         }
         (services, tasks)
     } else {
-        // The tasks are read first. Their services are then still found, unless they were removed together
-        // with the tasks.
+        // The tasks are read before the services. In the other order, the tasks of a service that is created
+        // in between would have no service.
         let tasks = read(engine, all()).await?;
         (services::read(engine, Vec::new()).await?, tasks)
     };
@@ -133,16 +135,17 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&LIST_FILTERS)?;
     super::check_values(&filters, "desired-state", &STATES)?;
+    // This filter selects the tasks that have the current template of their service.
     let up_to_date = filters.flag("_up-to-date")?.unwrap_or(false);
-    let mut nodes = Vec::new();
+    let mut node_ids = Vec::new();
     for name in filters.values("node") {
-        nodes.push(nodes::find(engine, name).await?.id());
+        node_ids.push(nodes::find(engine, name).await?.id());
     }
     let tasks = read_selected(engine, &filters).await?;
     let selected = tasks.iter().filter(|ServiceTask { task, service }| {
         let node = task.node_id.parse().map_or_else(|_| String::new(), |id: NodeId| ids::node_id(id.0));
         let name = describe::docker_name(&task.name, &task.service);
-        (nodes.is_empty() || nodes.contains(&node))
+        (node_ids.is_empty() || node_ids.contains(&node))
             && (!up_to_date || services::effective_template_version(service, task) == service.template)
             && super::matches_prefix(&filters, "id", &[&super::swarm_id(&task.id)])
             && super::matches_prefix(&filters, "name", &[&name, &service_name(&task.service)])

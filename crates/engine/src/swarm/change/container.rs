@@ -35,7 +35,8 @@ pub(super) fn apply_changes(
             after.isolation
         )));
     }
-    /// Converts a setting if the client has changed it.
+    /// `set!(FIELD, TARGET, VALUE)` assigns `VALUE` to `TARGET` if the client has changed `FIELD`. Otherwise
+    /// `VALUE` is not evaluated.
     macro_rules! set {
         ($field:ident, $target:expr, $value:expr) => {
             if before.$field != after.$field {
@@ -45,7 +46,8 @@ pub(super) fn apply_changes(
     }
     set!(tty, container.terminal.get_or_insert_default().tty, after.tty);
     set!(open_stdin, container.terminal.get_or_insert_default().stdin_open, after.open_stdin);
-    // The name under which nodes pull the image replaces the one that the client wrote.
+    // The caller has resolved a changed image to the name under which nodes pull it. `after.image` is not
+    // used.
     if !context.image.is_empty() {
         container.image.clone_from(&context.image);
     }
@@ -59,11 +61,7 @@ pub(super) fn apply_changes(
     set!(stop_signal, container.stop_signal, non_empty(&after.stop_signal));
     set!(read_only, container.read_only, after.read_only);
     set!(mounts, container.mounts, mounts::convert(&after.mounts, &container.mounts, context.socket)?);
-    // Drop the initial files of bind mounts that the client has removed.
-    let is_bound = |mount: &&v1::Mount| matches!(mount.kind, Some(v1::mount::Kind::Bind(_)));
-    container
-        .initial_files
-        .retain(|target, _| container.mounts.iter().filter(is_bound).any(|mount| mount.target == *target));
+    remove_unused_initial_files(container);
     set!(stop_grace_period, container.stop_grace_period, convert_stop_timeout(after.stop_grace_period)?);
     set!(healthcheck, container.healthcheck, convert_health(after.healthcheck.as_ref())?);
     set!(hosts, container.extra_hosts, parse_hosts(&after.hosts)?);
@@ -73,7 +71,7 @@ pub(super) fn apply_changes(
     set!(ulimits, container.ulimits, convert_ulimits(&after.ulimits));
     set!(dns_config, container.dns, convert_dns(after));
     if before.command != after.command || before.args != after.args {
-        (container.entrypoint, container.command) = convert_command(after);
+        set_command(container, after);
     }
     if before.oom_score_adj != after.oom_score_adj {
         let adjustment = i32::try_from(after.oom_score_adj);
@@ -84,20 +82,44 @@ pub(super) fn apply_changes(
         let privileges = after.privileges.clone().unwrap_or_default();
         set_privileges(container.isolation.get_or_insert_default(), &privileges)?;
     }
-    for (kind, before, after) in
-        [("secret", &before.secrets, &after.secrets), ("config", &before.configs, &after.configs)]
-    {
-        if before != after {
-            // Docker's clients do not see the secret with the encrypted values of the environment.
-            container.files.retain(|file| file.kind != kind || file.target == ENVIRONMENT_TARGET);
-            for reference in after {
-                container.files.push(convert_file(kind, reference, context.references)?);
-            }
-        }
+    let has_new_secrets = before.secrets != after.secrets;
+    let has_new_configs = before.configs != after.configs;
+    if has_new_secrets {
+        replace_files(container, "secret", &after.secrets, context.references)?;
     }
-    // A service that has such files already can still be scaled and updated.
-    if before.secrets != after.secrets || before.configs != after.configs {
+    if has_new_configs {
+        replace_files(container, "config", &after.configs, context.references)?;
+    }
+    // The check runs only after a change, so that a service that already has conflicting targets can still be
+    // scaled and updated.
+    if has_new_secrets || has_new_configs {
         check_targets(&container.files)?;
+    }
+    Ok(())
+}
+
+/// Removes the entries of `initial_files` whose bind mount no longer exists. Each entry belongs to the target
+/// of a bind mount, and names the files with which a node fills the mount's source if that is missing.
+fn remove_unused_initial_files(container: &mut v1::ContainerSpec) {
+    let mounts = &container.mounts;
+    let is_bind = |mount: &v1::Mount| matches!(mount.kind, Some(v1::mount::Kind::Bind(_)));
+    container
+        .initial_files
+        .retain(|target, _| mounts.iter().any(|mount| is_bind(mount) && mount.target == *target));
+}
+
+/// Replaces all secrets or all configs of a container. `kind` is `secret` or `config`.
+fn replace_files(
+    container: &mut v1::ContainerSpec,
+    kind: &str,
+    wanted: &[FileReference],
+    references: &References,
+) -> Result<(), ApiError> {
+    // The secret with `ENVIRONMENT_TARGET` holds the encrypted values of environment variables. Clients do
+    // not see it and cannot send it back, so it stays.
+    container.files.retain(|file| file.kind != kind || file.target == ENVIRONMENT_TARGET);
+    for reference in wanted {
+        container.files.push(convert_file(kind, reference, references)?);
     }
     Ok(())
 }
@@ -117,25 +139,27 @@ fn check_targets(files: &[v1::FileUse]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns the entrypoint and the command, which Docker's specs of services call `Command` and `Args`. A new
-/// entrypoint does not get the image's command.
-fn convert_command(container: &ContainerSpec) -> (Option<v1::StringList>, Option<v1::StringList>) {
+/// Sets the entrypoint and the command, which Docker's specs of services call `Command` and `Args`. In
+/// Wharf's spec, `None` selects the image's value.
+fn set_command(container: &mut v1::ContainerSpec, wanted: &ContainerSpec) {
     let list = |words: &Option<Vec<String>>| {
         let items = words.clone().filter(|words| !words.is_empty());
         items.map(|items| v1::StringList { items })
     };
-    let entrypoint = list(&container.command);
-    let command = list(&container.args);
-    let command = if entrypoint.is_some() { Some(command.unwrap_or_default()) } else { command };
-    (entrypoint, command)
+    container.entrypoint = list(&wanted.command);
+    container.command = list(&wanted.args);
+    // Another entrypoint must not get the image's command, so a missing command becomes an empty list.
+    if container.entrypoint.is_some() && container.command.is_none() {
+        container.command = Some(v1::StringList::default());
+    }
 }
 
 fn convert_stop_timeout(nanos: Option<i64>) -> Result<u64, ApiError> {
     nanos.map_or(Ok(STOP_TIMEOUT.0), |nanos| to_millis("ContainerSpec.StopGracePeriod", nanos))
 }
 
-/// Converts a health check. Without a command, it changes settings of the image's check, whose other settings
-/// stay.
+/// Converts a health check. A check without a command only overrides the times and retries of the image's
+/// check. Its zeros therefore stay, and are not replaced by Docker's defaults.
 fn convert_health(check: Option<&Healthcheck>) -> Result<Option<v1::HealthCheck>, ApiError> {
     let Some(check) = check else { return Ok(None) };
     if check.test.as_ref().is_some_and(|test| !test.is_empty()) {
@@ -157,10 +181,11 @@ fn parse_hosts(lines: &[String]) -> Result<Vec<v1::HostEntry>, ApiError> {
     for line in lines {
         let mut words = line.split_whitespace();
         let address = words.next().unwrap_or_default();
-        let before = entries.len();
+        let count_before = entries.len();
         entries
             .extend(words.map(|name| v1::HostEntry { name: name.to_owned(), address: address.to_owned() }));
-        if entries.len() == before {
+        let has_name = entries.len() > count_before;
+        if !has_name {
             return Err(ApiError::invalid(format!(
                 "ContainerSpec.Hosts: {line:?} is not an address with a name"
             )));
@@ -182,7 +207,8 @@ fn set_privileges(isolation: &mut v1::Isolation, privileges: &Privileges) -> Res
         return Err(ApiError::invalid("Privileges.CredentialSpec is only supported for Windows"));
     }
     match privileges.app_armor.as_ref().map_or("", |app_armor| app_armor.mode.as_str()) {
-        // Docker's API cannot name the profile of a service, so one from a Compose file stays.
+        // Docker's API shows no mode for a named profile, which can come from a Compose file. So without a
+        // mode, such a profile stays, and only `unconfined` is reset.
         "" if isolation.apparmor != APPARMOR_UNCONFINED => {}
         "" | "default" => isolation.apparmor.clear(),
         "disabled" => APPARMOR_UNCONFINED.clone_into(&mut isolation.apparmor),
@@ -205,6 +231,7 @@ fn set_privileges(isolation: &mut v1::Isolation, privileges: &Privileges) -> Res
     Ok(())
 }
 
+/// Converts a client's reference to a secret or config. `kind` is `secret` or `config`.
 fn convert_file(
     kind: &str,
     reference: &FileReference,
@@ -217,10 +244,13 @@ fn convert_file(
     let file = reference.file.as_ref().ok_or_else(|| {
         ApiError::invalid(format!("{kind} {name}: only files are supported by Wharf, not Runtime"))
     })?;
+    // The file is found by its name. An id is optional, but must belong to that file.
     let is_known = references.files.iter().any(|file| file.kind == kind && file.name == *name);
     if !is_known || (!id.is_empty() && references.file_id(kind, name) != *id) {
         return Err(ApiError::not_found(format!("{kind} not found: {name}")));
     }
+    // `file.name` is the path in the container, and defaults to the name of the secret or config. A relative
+    // path is below `/run/secrets/` for a secret, and below `/` for a config.
     let target = match (file.name.as_str(), kind) {
         ("", "secret") => format!("{SECRETS_DIRECTORY}{name}"),
         ("", _) => format!("/{name}"),

@@ -1,4 +1,4 @@
-//! Mounts of a service's tasks, and the volumes that they need.
+//! Converts the mounts in a Swarm service spec, and finds the volumes that have to be created for them.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +18,39 @@ pub(super) fn convert(
     current_mounts: &[v1::Mount],
     socket: &str,
 ) -> Result<Vec<v1::Mount>, ApiError> {
-    let convert = |mount: &MountRequest| {
-        // Docker's API shows Wharf's own kinds of mounts (`Project`, `Directory`) as bind mounts. If the
-        // client sends such a mount back unchanged, the original is kept.
-        let is_same = |current: &&v1::Mount| {
-            let source = match &current.kind {
-                Some(v1::mount::Kind::Project(files)) => &files.source,
-                Some(v1::mount::Kind::Directory(directory)) => &directory.source,
-                _ => return false,
-            };
-            current.target == mount.target && *source == mount.source
+    let mut converted = Vec::new();
+    for mount in mounts {
+        converted.push(match find_project_mount(current_mounts, mount) {
+            Some(unchanged) => unchanged.clone(),
+            None => convert_new(mount, socket)?,
+        });
+    }
+    Ok(converted)
+}
+
+/// Returns the present mount of a Compose project's files that `mount` stands for. Docker's API shows these
+/// kinds of mounts (`Project`, `Directory`) as bind mounts. If the client sends one back with the same source
+/// and target, it must not turn into a real bind mount.
+fn find_project_mount<'a>(current_mounts: &'a [v1::Mount], mount: &MountRequest) -> Option<&'a v1::Mount> {
+    current_mounts.iter().find(|current| {
+        let source = match &current.kind {
+            Some(v1::mount::Kind::Project(files)) => &files.source,
+            Some(v1::mount::Kind::Directory(directory)) => &directory.source,
+            _ => return false,
         };
-        if let Some(current) = current_mounts.iter().find(is_same) {
-            return Ok(current.clone());
-        }
-        let mut mount = mount.clone();
-        // `convert_mount` would reject a name with a placeholder, which only nodes can expand. To bypass that
-        // check, the source is cleared, so that the volume looks anonymous, and the callback that names
-        // anonymous volumes returns the original name.
-        let name = has_placeholder(&mount.source).then(|| std::mem::take(&mut mount.source));
-        convert_mount(&mount, socket, &mut || name.clone())
-    };
-    mounts.iter().map(convert).collect()
+        current.target == mount.target && *source == mount.source
+    })
+}
+
+fn convert_new(mount: &MountRequest, socket: &str) -> Result<v1::Mount, ApiError> {
+    let mut mount = mount.clone();
+    // `convert_mount` would reject a volume name with a placeholder, which only nodes can expand. To bypass
+    // that check, the source is cleared, so that the volume looks anonymous. The callback that names
+    // anonymous volumes then returns the original name. For a volume that really is anonymous, it returns
+    // `None`.
+    let name_with_placeholder =
+        if has_placeholder(&mount.source) { Some(std::mem::take(&mut mount.source)) } else { None };
+    convert_mount(&mount, socket, &mut || name_with_placeholder.clone())
 }
 
 /// Returns whether a name contains a placeholder such as `{{.Task.Slot}}`.
@@ -47,7 +58,8 @@ fn has_placeholder(name: &str) -> bool {
     name.contains("{{")
 }
 
-/// Returns the volumes that a spec defines together with their mounts, by name.
+/// Returns the volumes for which a spec's mounts have labels or a driver, by name. They have to be created
+/// before the service.
 pub(in crate::swarm) fn new_volumes(
     spec: &ServiceSpec,
 ) -> Result<BTreeMap<String, v1::VolumeSpec>, ApiError> {
@@ -55,17 +67,19 @@ pub(in crate::swarm) fn new_volumes(
     let mounts = container.iter().flat_map(|container| &container.mounts);
     // Nodes create the volumes with placeholders in their names, so the result does not contain them. The
     // labels that clients set for these volumes are ignored.
-    let (for_nodes, fixed): (Vec<&MountRequest>, Vec<&MountRequest>) =
+    let (with_placeholder, with_fixed_name): (Vec<&MountRequest>, Vec<&MountRequest>) =
         mounts.partition(|mount| has_placeholder(&mount.source));
-    let has_driver = |mount: &&&MountRequest| {
-        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
-        driver.is_some_and(|driver| !driver.options.is_empty() || !find_plugin(&driver.name).is_empty())
-    };
-    match for_nodes.iter().find(has_driver) {
-        None => find_defined_volumes(fixed),
-        Some(mount) => Err(ApiError::invalid(format!(
+    if let Some(mount) = with_placeholder.into_iter().find(|mount| has_driver_settings(mount)) {
+        return Err(ApiError::invalid(format!(
             "volume {}: DriverConfig is only supported for names without placeholders",
             mount.source
-        ))),
+        )));
     }
+    find_defined_volumes(with_fixed_name)
+}
+
+/// Returns whether a mount names a volume plugin, or has options for the volume's driver.
+fn has_driver_settings(mount: &MountRequest) -> bool {
+    let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+    driver.is_some_and(|driver| !driver.options.is_empty() || !find_plugin(&driver.name).is_empty())
 }

@@ -27,6 +27,8 @@ pub(super) fn convert_container(container: &v1::ContainerSpec, references: &Refe
     };
     let terminal = container.terminal.unwrap_or_default();
     let files = |kind: &str| {
+        // The secret with `ENVIRONMENT_TARGET` is not a file: it holds the encrypted values of environment
+        // variables. Clients do not see it.
         let files =
             container.files.iter().filter(|file| file.kind == kind && file.target != ENVIRONMENT_TARGET);
         files.map(|file| convert_file(file, references)).collect()
@@ -101,6 +103,8 @@ fn convert_mount(mount: &v1::Mount) -> MountRequest {
         MountRequest { target: mount.target.clone(), read_only: mount.read_only, ..MountRequest::default() };
     match &mount.kind {
         None => common,
+        // These two kinds mount paths of a Compose project. Docker's API has no such kinds, so they are shown
+        // as bind mounts. `change::mounts` recognizes them when a client sends them back.
         Some(Kind::Project(files)) => {
             MountRequest { kind: "bind".to_owned(), source: files.source.clone(), ..common }
         }
@@ -136,6 +140,7 @@ fn convert_mount(mount: &v1::Mount) -> MountRequest {
             }
         }
         Some(Kind::Tmpfs(tmpfs)) => {
+            // `uid=5` becomes `["uid", "5"]`.
             let words =
                 |option: &String| -> Vec<String> { option.splitn(2, '=').map(str::to_owned).collect() };
             let options = TmpfsOptions {
@@ -154,9 +159,9 @@ fn convert_mount(mount: &v1::Mount) -> MountRequest {
 
 fn convert_file(file: &v1::FileUse, references: &References) -> FileReference {
     let is_secret = file.kind == FileKind::Secret.keyword();
-    let name = if is_secret { file.target.strip_prefix(SECRETS_DIRECTORY) } else { None };
+    let relative_path = if is_secret { file.target.strip_prefix(SECRETS_DIRECTORY) } else { None };
     let target = FileTarget {
-        name: name.unwrap_or(&file.target).to_owned(),
+        name: relative_path.unwrap_or(&file.target).to_owned(),
         uid: file.uid.to_string(),
         gid: file.gid.to_string(),
         mode: file.mode,

@@ -11,31 +11,33 @@ impl Node {
         let spec = self.spec();
         let description = self.agent.as_ref().and_then(|agent| agent.description.clone()).unwrap_or_default();
         let platform = description.platform.clone().unwrap_or_default();
+        // The name of a device has the form `KIND=NAME`, such as `nvidia.com/gpu=0`.
         let devices = description.devices.iter().filter_map(|device| device.name.split_once('='));
         let devices: Vec<Value> = devices
             .map(|(kind, name)| json!({ "NamedResourceSpec": { "Kind": kind, "Value": name } }))
             .collect();
         let controller = self.controller.as_ref();
-        let (joined, since) = match (&self.agent, controller) {
-            (Some(agent), _) => (agent.joined, agent.since),
-            (None, controller) => {
-                controller.map_or((0, 0), |controller| (controller.joined, controller.joined))
-            }
+        // The agent's record has priority. A machine without an agent is described by its controller.
+        let agent = self.agent.as_ref();
+        let controller_joined = controller.map_or(0, |controller| controller.joined);
+        let created = agent.map_or(controller_joined, |agent| agent.joined);
+        let updated = agent.map_or(controller_joined, |agent| agent.since);
+        let state = match agent {
+            Some(agent) => agent.state.as_str(),
+            None if controller.is_some_and(|controller| controller.reachable) => "ready",
+            None => "down",
         };
-        let controller_host = controller.map_or("", |controller| host(&controller.address));
-        let (state, message, address) = match &self.agent {
-            Some(agent) => (agent.state.as_str(), agent.message.as_str(), description.address.as_str()),
-            None if controller.is_some_and(|controller| controller.reachable) => {
-                ("ready", "", controller_host)
-            }
-            None => ("down", "", controller_host),
+        let message = agent.map_or("", |agent| agent.message.as_str());
+        let address = match agent {
+            Some(_) => description.address.as_str(),
+            None => controller.map_or("", |controller| host(&controller.address)),
         };
         let version = controller.map_or("", |controller| &controller.version);
         let mut value = json!({
             "ID": self.id(),
             "Version": { "Index": settings_version(&spec) },
-            "CreatedAt": times::rfc3339(joined),
-            "UpdatedAt": times::rfc3339(since),
+            "CreatedAt": times::rfc3339(created),
+            "UpdatedAt": times::rfc3339(updated),
             "Spec": { "Labels": spec.labels, "Role": spec.role, "Availability": spec.availability },
             "Description": {
                 "Hostname": if description.hostname.is_empty() { self.name() } else { &description.hostname },
@@ -62,7 +64,7 @@ impl Node {
             },
             "Status": { "State": state, "Message": message, "Addr": address },
         });
-        // `None` also for a demoted controller, which clients see as a worker.
+        // A demoted controller is no manager: clients see it as a worker.
         if let Some(manager) = self.manager() {
             value["ManagerStatus"] = json!({
                 "Leader": manager.role == "leader",

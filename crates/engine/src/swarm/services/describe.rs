@@ -1,4 +1,8 @@
-//! Services with their states, in the format of the API.
+//! Describes services with their state in the format of Docker's API.
+//!
+//! Docker's "update" is Wharf's rollout. `service.rollout` is the latest rollout, even if it ended long ago.
+//! `service.template` is the version of the current template, and `service.history` has the templates by
+//! version.
 
 use serde_json::{Value, json};
 use wharf_cluster::{
@@ -69,31 +73,36 @@ pub(super) fn service(service: &v1::Service, references: &References, with_statu
     value
 }
 
-/// Returns the spec with the template before the last update, if that template still exists. Other settings
-/// have no history, so they are the current ones. As in a swarm, an update that was rolled back automatically
-/// leaves no previous spec: that would be the one that failed.
+/// Returns Docker's `PreviousSpec`: the current spec with the template from before the last rollout. Only
+/// templates have a history, so all other settings are the current ones. Returns `None` in these cases:
+///
+/// * The last change has not replaced any tasks.
+/// * The last rollout was an automatic rollback. The previous template is then the one that failed, which a
+///   swarm does not show either.
+/// * The previous template is the current one, or is no longer in the history.
 pub(super) fn previous_spec(service: &v1::Service, references: &References) -> Option<ServiceSpec> {
-    if !has_replaced_tasks(service) {
+    let rollout = service.rollout.as_ref()?;
+    if !has_replaced_tasks(service) || rollout.automatic || rollout.from == service.template {
         return None;
     }
-    let from = service.rollout.as_ref().filter(|rollout| !rollout.automatic)?.from;
-    let previous =
-        service.history.iter().find(|version| version.version == from && from != service.template)?;
+    let previous = service.history.iter().find(|version| version.version == rollout.from)?;
     let spec = v1::ServiceSpec { template: previous.template.clone(), ..service.spec.clone()? };
     Some(convert_spec(&service.name, &spec, references))
 }
 
-/// Returns whether the tasks of a service are to complete.
+/// Returns whether a service is a job, whose tasks run to completion: its mode is `replicated-job` or
+/// `global-job`.
 pub(in crate::swarm) fn is_job(service: &v1::Service) -> bool {
     service.mode.ends_with("-job")
 }
 
-/// Returns the template version of a task. If it differs from the current one of the service only in the
-/// placement rules, returns the current version, because the task need not be replaced.
+/// Returns the template version of a task. If the task's template differs from the service's current template
+/// only in the placement rules, returns the current version, because the task need not be replaced.
 pub(in crate::swarm) fn effective_template_version(service: &v1::Service, task: &v1::Task) -> u64 {
     if service.is_equivalent_version(task.template) { service.template } else { task.template }
 }
 
+/// Returns how many tasks should run now. For a job, completed tasks no longer count.
 fn count_desired_tasks(service: &v1::Service, spec: &v1::ServiceSpec) -> u32 {
     let remaining = service.desired.saturating_sub(service.completed);
     match &spec.mode {
@@ -108,13 +117,17 @@ fn count_desired_tasks(service: &v1::Service, spec: &v1::ServiceSpec) -> u32 {
 pub(super) fn has_replaced_tasks(service: &v1::Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| {
         let is_over = matches!(rollout.state(), Some(RolloutState::Completed | RolloutState::RolledBack));
+        // If the service was changed after the rollout had started, that later change has started no rollout
+        // of its own.
         !is_over || rollout.started >= service.updated
     })
 }
 
-/// Describes the last update. Returns `None` if a later change has replaced no tasks: clients would take the
-/// old status for the status of the change. Jobs have none either: `docker` stops waiting for their tasks
-/// when an update is complete.
+/// Describes the last rollout. Returns `None` in two cases:
+///
+/// * A later change has replaced no tasks. Clients would mistake the old status for the status of that
+///   change.
+/// * The service is a job. `docker` would stop waiting for the job's tasks as soon as the update is complete.
 fn describe_update_status(service: &v1::Service) -> Option<Value> {
     if !has_replaced_tasks(service) || is_job(service) {
         return None;

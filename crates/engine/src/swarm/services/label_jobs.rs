@@ -53,69 +53,96 @@ pub(super) struct ServiceChange<'a> {
     pub(super) references: &'a References,
 }
 
+/// Existing services, for lookups by their short names in the stack of the labelled service.
+struct ExistingServices {
+    /// Service whose labels declare the jobs.
+    labelled: ServiceName,
+    services: Vec<v1::Service>,
+}
+
+impl ExistingServices {
+    async fn read(engine: &Engine, labelled: ServiceName) -> Result<Self, ApiError> {
+        let mut services = super::read(engine, Vec::new()).await?;
+        services.retain(|service| !service.removing);
+        Ok(ExistingServices { labelled, services })
+    }
+
+    fn full_name(&self, short_name: &str) -> String {
+        format!("{}/{short_name}", self.labelled.stack)
+    }
+
+    fn find(&self, short_name: &str) -> Option<&v1::Service> {
+        let full_name = self.full_name(short_name);
+        self.services.iter().find(|service| service.name == full_name)
+    }
+
+    /// Returns whether a service is a job that the labelled service has declared.
+    fn is_declared_job(&self, service: &v1::Service) -> bool {
+        service.spec.as_ref().is_some_and(|spec| spec.declared_by.as_deref() == Some(&*self.labelled.service))
+    }
+
+    /// Returns the jobs in the labels of `spec`, which is one version of the labelled service.
+    fn parse_jobs(&self, spec: &ServiceSpec) -> OfeliaJobs {
+        // A label can name a container, such as `shop-web-1`, which is resolved to its service. The declared
+        // jobs themselves are no candidates.
+        let is_candidate =
+            |short_name: &str| self.find(short_name).is_some_and(|service| !self.is_declared_job(service));
+        let find_service =
+            |container: &str| ofelia::find_named_service(&self.labelled.stack, container, is_candidate);
+        ofelia::parse(LabelledService {
+            name: &self.labelled.service,
+            labels: list_labels(spec),
+            find_service: &find_service,
+        })
+    }
+}
+
 impl JobChanges {
-    /// Compares the jobs in the labels before and after a change, and removes their labels from `spec`. Jobs
-    /// of `wharf apply` are in neither of them, so they stay.
+    /// Compares the jobs in the labels before and after a change. Also removes the labels of the jobs from
+    /// `spec`, which is about to be stored, so that ofelia itself does not start them a second time.
+    ///
+    /// Jobs that `wharf apply` has created appear neither in `before` nor in `after`, so they stay as they
+    /// are.
     pub(super) async fn plan(
         engine: &Engine,
         call: &Call,
         change: ServiceChange<'_>,
         spec: &mut v1::ServiceSpec,
     ) -> Result<Self, ApiError> {
-        let has_labels = |spec| list_labels(spec).iter().any(|labels| labels.contains_key("ofelia.enabled"));
-        if !has_labels(change.before) && !has_labels(change.after) {
+        if !has_ofelia_label(change.before) && !has_ofelia_label(change.after) {
             return Ok(JobChanges::default());
         }
         let name: ServiceName = change.name.parse().map_err(ApiError::invalid)?;
-        let mut services = super::read(engine, Vec::new()).await?;
-        services.retain(|service| !service.removing);
-        let to_full_name = |short_name: &str| format!("{}/{short_name}", name.stack);
-        let find =
-            |short_name: &str| services.iter().find(|service| service.name == to_full_name(short_name));
-        let is_own_job = |service: &v1::Service| {
-            service.spec.as_ref().is_some_and(|spec| spec.declared_by.as_deref() == Some(&*name.service))
-        };
-        let is_service = |short_name: &str| find(short_name).is_some_and(|service| !is_own_job(service));
-        let find_service = |container: &str| ofelia::find_named_service(&name.stack, container, is_service);
-        let parse = |spec| {
-            ofelia::parse(LabelledService {
-                name: &name.service,
-                labels: list_labels(spec),
-                find_service: &find_service,
-            })
-        };
-        let before: OfeliaJobs = parse(change.before);
-        let after: OfeliaJobs = parse(change.after);
+        let existing = ExistingServices::read(engine, name).await?;
+        let before = existing.parse_jobs(change.before);
+        let after = existing.parse_jobs(change.after);
         after.remove_labels(&mut spec.labels);
         after.remove_labels(
             &mut spec.template.get_or_insert_default().container.get_or_insert_default().labels,
         );
-        let is_removed = |short_name: &&String| {
-            !after.jobs.contains_key(*short_name) && find(short_name).is_some_and(is_own_job)
-        };
-        let mut changes = JobChanges {
-            stored: Vec::new(),
-            removed: before
-                .jobs
-                .keys()
-                .filter(is_removed)
-                .map(|short_name| to_full_name(short_name))
-                .collect(),
-            warnings: after.warnings.iter().map(ToString::to_string).collect(),
-        };
+
+        let warnings = after.warnings.iter().map(ToString::to_string).collect();
+        let mut changes = JobChanges { warnings, ..JobChanges::default() };
+        for short_name in before.jobs.keys().filter(|short_name| !after.jobs.contains_key(*short_name)) {
+            // An unrelated service that happens to have the job's name must not be removed.
+            if existing.find(short_name).is_some_and(|service| existing.is_declared_job(service)) {
+                changes.removed.push(existing.full_name(short_name));
+            }
+        }
         for (short_name, job) in &after.jobs {
-            let version = find(short_name).map_or(0, |service| service.version);
-            // Before feature level 6, the same label with five fields was stored with other times.
-            let stored_times =
-                find(short_name).and_then(|service| service.schedule()).map(|schedule| &schedule.cron);
-            let has_new_times = stored_times != job.schedule.as_ref().map(|schedule| &schedule.cron);
+            let stored = existing.find(short_name);
+            let has_new_labels = before.jobs.get(short_name) != Some(job);
+            // The stored schedule can differ even if the labels are unchanged: before feature level 6, a
+            // label with five fields was converted to a different cron expression.
+            let stored_cron = stored.and_then(|service| service.schedule()).map(|schedule| &schedule.cron);
+            let has_new_cron = stored_cron != job.schedule.as_ref().map(|schedule| &schedule.cron);
             // An unchanged job is not stored again, so that it stays suspended if a user has suspended it.
-            if has_new_times || before.jobs.get(short_name) != Some(job) {
-                let job = changes.resolve_names(engine, call, job.clone(), change.references).await?;
+            if has_new_labels || has_new_cron {
+                let job_spec = changes.resolve_names(engine, call, job.clone(), change.references).await?;
                 changes.stored.push(StoredJob {
-                    name: to_full_name(short_name),
-                    spec: job,
-                    expected_version: version,
+                    name: existing.full_name(short_name),
+                    spec: job_spec,
+                    expected_version: stored.map_or(0, |service| service.version),
                 });
             }
         }
@@ -131,7 +158,10 @@ impl JobChanges {
         references: &References,
     ) -> Result<v1::ServiceSpec, ApiError> {
         let container = &mut job.template.container;
-        container.networks.keys().try_for_each(|network| references.find_network(network).map(drop))?;
+        for network in container.networks.keys() {
+            references.find_network(network)?;
+        }
+        // A job with `exec_in` runs its command in a container of another service, so it has no image.
         if container.exec_in.is_none() {
             let found = images::find(engine, call, &container.image).await?;
             container.image = found.name;
@@ -150,6 +180,11 @@ impl JobChanges {
         }
         Ok(())
     }
+}
+
+/// Returns whether a service or its containers have the label without which ofelia ignores them.
+fn has_ofelia_label(spec: &ServiceSpec) -> bool {
+    list_labels(spec).iter().any(|labels| labels.contains_key("ofelia.enabled"))
 }
 
 /// Returns the labels of a service and the labels of its containers.

@@ -1,4 +1,8 @@
-//! Creates and changes services for clients of Docker's API.
+//! `docker service create`, `update` and `rollback`.
+//!
+//! Three forms of a service appear here: `spec` is Wharf's own spec, `shown` is that spec in Docker's format
+//! as clients read it, and `posted` is what the client has sent. Docker's format cannot express all of
+//! Wharf's settings, so only the differences between `shown` and `posted` are applied to `spec`.
 
 use std::sync::Arc;
 
@@ -21,7 +25,7 @@ use crate::{
     swarm::{
         change::{self, Context},
         check_version, describe, images,
-        names::{full_name, service_name},
+        names::{full_name, service_name, stack_namespace},
         old_clients::keep_newer_settings,
         references::{FileNames, References},
         schema::{ContainerSpec, ServiceSpec},
@@ -65,8 +69,8 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     let posted = ServiceSpec { name: current_name, ..posted };
     let ConvertedService { spec, jobs, warnings } =
         convert(engine, &call, &service.name, Some(&service), posted).await?;
-    // The jobs come first: after a failure, the service still has its previous labels, so the next attempt
-    // finds the changes.
+    // The jobs are changed first. If that fails, the service still has its previous labels, so the client's
+    // next attempt finds the same differences again.
     jobs.apply(engine).await?;
     store_service(engine, service.name, spec, service.version).await?;
     reply::json(StatusCode::OK, &json!({ "Warnings": warnings }))
@@ -81,8 +85,8 @@ struct ConvertedService {
     warnings: Vec<String>,
 }
 
-/// Converts the spec that a client posted, and creates the volumes that it defines. Only settings that differ
-/// from what the API shows of `service` are changed, because the API cannot express all settings.
+/// Applies the spec that a client has posted to the spec of `service`, or to an empty spec if `service` is
+/// `None`. `name` is the full name of the service. Also creates the volumes that the posted spec defines.
 async fn convert(
     engine: &Engine,
     call: &Call,
@@ -94,12 +98,14 @@ async fn convert(
     names.add(&posted);
     let references = References::read(engine, names).await?;
     change::set_network_ids(&mut posted, &references)?;
-    // `docker stack deploy` leaves out the default, but tools such as Traefik read it.
+    // `docker stack deploy` omits the default endpoint mode. It is filled in, because tools such as Traefik
+    // read it.
     if let Some(endpoint) = posted.endpoint_spec.as_mut().filter(|endpoint| endpoint.mode.is_empty()) {
         "vip".clone_into(&mut endpoint.mode);
     }
     let mut spec = service.map_or_else(change::new_spec, |service| service.spec.clone().unwrap_or_default());
     let shown = describe::restore_spec(name, &spec, &references);
+    // An old client drops the fields that it does not know, which must not count as a change.
     if service.is_some() {
         keep_newer_settings(call.version, &shown, &mut posted)?;
     }
@@ -107,25 +113,18 @@ async fn convert(
     let after = container_spec(&posted);
     let mut warnings = Vec::new();
     let mut context = Context { references: &references, socket: &engine.socket, image: String::new() };
-    // A forced update uses the image that has the tag now.
+    // A forced update resolves the tag again, to get the image that has it now. A name with a digest cannot
+    // have changed.
     let is_forced = shown.task_template.force_update != posted.task_template.force_update;
-    if before.image != after.image || (is_forced && !after.image.contains('@')) {
-        reject_if(after.image.is_empty(), "ContainerSpec: image reference must be provided")?;
-        let found = images::find(engine, call, &after.image).await?;
-        if let Some(service) = service {
-            let current = wharf_proto::display::service_image(service);
-            images::reject_move(engine, &current, [&before.image, &after.image], &found).await?;
-        }
+    let has_digest = after.image.contains('@');
+    if before.image != after.image || (is_forced && !has_digest) {
+        let found = resolve_image(engine, call, service, &before.image, &after.image).await?;
         context.image = found.name;
         warnings.extend(found.warning);
     }
     warnings.extend(change::apply_changes(&mut spec, &shown, &posted, &context)?);
     if before.mounts != after.mounts {
-        let mut new_volumes = change::new_volumes(&posted)?;
-        if let Some(stack) = super::super::names::stack_namespace(name) {
-            new_volumes.values_mut().for_each(|volume| volumes::put_into_stack(volume, stack));
-        }
-        warnings.extend(volumes::create_missing(engine, &new_volumes).await?);
+        warnings.extend(create_volumes(engine, name, &posted).await?);
     }
     let change = ServiceChange { name, before: &shown, after: &posted, references: &references };
     let mut jobs = JobChanges::plan(engine, call, change, &mut spec).await?;
@@ -133,10 +132,41 @@ async fn convert(
     Ok(ConvertedService { spec: change::complete_spec(name, spec, posted, &references)?, jobs, warnings })
 }
 
+/// Resolves the image name that a client has posted to the name under which nodes pull it.
+async fn resolve_image(
+    engine: &Engine,
+    call: &Call,
+    service: Option<&v1::Service>,
+    shown_name: &str,
+    posted_name: &str,
+) -> Result<images::FoundImage, ApiError> {
+    reject_if(posted_name.is_empty(), "ContainerSpec: image reference must be provided")?;
+    let found = images::find(engine, call, posted_name).await?;
+    if let Some(service) = service {
+        let current = wharf_proto::display::service_image(service);
+        images::reject_switch_to_docker_hub(engine, &current, &found, shown_name, posted_name).await?;
+    }
+    Ok(found)
+}
+
+/// Creates the missing volumes that the mounts of a posted spec define. They belong to the same stack as the
+/// service with the full name `name`. Returns warnings for the user.
+async fn create_volumes(engine: &Engine, name: &str, posted: &ServiceSpec) -> Result<Vec<String>, ApiError> {
+    let mut new_volumes = change::new_volumes(posted)?;
+    if let Some(stack) = stack_namespace(name) {
+        for volume in new_volumes.values_mut() {
+            volumes::put_into_stack(volume, stack);
+        }
+    }
+    volumes::create_missing(engine, &new_volumes).await
+}
+
 fn container_spec(spec: &ServiceSpec) -> ContainerSpec {
     spec.task_template.container_spec.clone().unwrap_or_default()
 }
 
+/// Creates or replaces a service. Fails if its present version is not `expected_version`; 0 means that it
+/// must not exist.
 pub(super) async fn store_service(
     engine: &Engine,
     service: String,
@@ -149,8 +179,10 @@ pub(super) async fn store_service(
     response.service.ok_or_else(|| ApiError::internal("the cluster did not return the service"))
 }
 
-/// Returns to the tasks before the last update. Other settings have no history, so a change that replaced no
-/// tasks cannot be undone: going back to earlier tasks would undo an older update.
+/// Returns a service to the template from before its last rollout.
+///
+/// Only templates have a history. So a change that has replaced no tasks, such as scaling, cannot be undone.
+/// It is rejected, because going back to the previous template would undo an older change instead.
 async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
     if !has_replaced_tasks(&service) {
         return Err(ApiError::invalid(format!(

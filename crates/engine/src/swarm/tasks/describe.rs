@@ -23,14 +23,15 @@ use crate::{
     times,
 };
 
-/// Describes tasks. The tasks of a service share most of their description.
+/// Describes tasks. The tasks of a service share their spec, so each spec is converted only once and then
+/// cached.
 pub(super) struct Describer<'a> {
     references: &'a References,
     /// Spec of each service with one of its templates, by the service's id and the template's version.
     specs: HashMap<(String, u64), ServiceSpec>,
 }
 
-/// Returns Docker's name of a task, `shop_web.1`.
+/// Returns Docker's name of a task: the task `shop/web.1` of the service `shop/web` is `shop_web.1`.
 pub(super) fn docker_name(task: &str, service: &str) -> String {
     format!("{}{}", service_name(service), task.strip_prefix(service).unwrap_or_default())
 }
@@ -76,8 +77,8 @@ impl<'a> Describer<'a> {
         if !node.is_empty() {
             value["NodeID"] = json!(node);
         }
-        // In Docker, the slots of jobs start at 0. Tasks of global services have no slots, which is 0 in
-        // Wharf.
+        // Wharf counts slots from 1, and has 0 for the tasks of global services, which have no slot. Docker
+        // also counts from 1, except for jobs, where it starts at 0.
         match task.slot {
             0 => {}
             slot if is_job(service) => value["Slot"] = json!(slot - 1),
@@ -130,6 +131,7 @@ impl<'a> Describer<'a> {
 /// and tasks that have ended or are on a lost node have `shutdown`. Prometheus relies on this: it keeps tasks
 /// with any other desired state as scrape targets.
 pub(super) fn desired_state<'a>(task: &'a v1::Task, service: &v1::Service) -> &'a str {
+    // A completed task of a job keeps the desired state `complete`, so it does not count as ended here.
     let has_ended = match task.state() {
         Some(TaskState::Complete) => !is_job(service),
         state => state.is_some_and(TaskState::is_final),
@@ -148,13 +150,15 @@ fn describe_status(task: &v1::Task) -> Value {
     let has_failed =
         matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected | TaskState::Orphaned));
     let was_stopped = task.state() == Some(TaskState::Shutdown);
-    let waits = matches!(task.state(), Some(TaskState::New | TaskState::Pending));
+    let is_waiting = matches!(task.state(), Some(TaskState::New | TaskState::Pending));
     let exit_code = task.exit_code.unwrap_or(0);
     let error = match task.message.as_str() {
         "" if has_failed && exit_code != 0 => format!("task: non-zero exit ({exit_code})"),
-        message if has_failed || was_stopped || waits => message.to_owned(),
+        message if has_failed || was_stopped || is_waiting => message.to_owned(),
         _ => String::new(),
     };
+    // The task's message is shown either as `Err` or as `Message`. In all other cases, `Message` repeats the
+    // state.
     let message = if error.is_empty() && !task.message.is_empty() { &task.message } else { &task.state };
     let ports = task.ports.iter().map(|port| {
         json!({
