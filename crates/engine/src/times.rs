@@ -37,7 +37,7 @@ pub(crate) fn rfc3339_nanos(nanos: u64) -> String {
 /// If the text has none of these forms.
 pub(crate) fn parse_time(text: &str, now: u64) -> Result<u64, ApiError> {
     let text = text.trim();
-    // Go's clients send the year 1 as a large negative number.
+    // For an unset time, Go's clients send the year 1, which is a large negative number of seconds.
     if text.starts_with('-') && text.parse::<f64>().is_ok_and(f64::is_finite) {
         return Ok(0);
     }

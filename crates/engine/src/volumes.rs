@@ -1,5 +1,9 @@
 //! Volumes in Docker's API: all routes below `/volumes`, and the volumes that requests for containers and
 //! services define.
+//!
+//! A volume `data` that was created at the socket of a node is stored as `data@NODE`. That node's socket
+//! shows it as `data`. In Wharf's spec of a volume, `driver` is the name of a volume plugin, and is empty for
+//! Docker's driver `local`.
 
 mod mountpoints;
 
@@ -54,6 +58,7 @@ pub(crate) fn find_plugin(driver: &str) -> &str {
     if driver == LOCAL_DRIVER { "" } else { driver }
 }
 
+/// Returns the driver of a volume as Docker names it.
 pub(crate) fn find_driver(volume: &v1::Volume) -> &str {
     let plugin = volume.spec.as_ref().map(|spec| spec.driver.as_str());
     plugin.filter(|plugin| !plugin.is_empty()).unwrap_or(LOCAL_DRIVER)
@@ -69,8 +74,8 @@ pub(crate) fn anonymous_spec() -> v1::VolumeSpec {
     v1::VolumeSpec { labels: [(ANONYMOUS.to_owned(), String::new())].into(), ..v1::VolumeSpec::default() }
 }
 
-/// Gives a volume that is created for a container or service to the stack of this container or service, whose
-/// users then have access to both.
+/// Labels a new volume with the stack of the container or service for which it is created, so that the users
+/// of that stack have access to both. A volume whose labels name a stack already is left alone.
 pub(crate) fn put_into_stack(volume: &mut v1::VolumeSpec, stack: &str) {
     if wharf_cluster::access::find_labelled_stack(&volume.labels).is_none() {
         volume.labels.insert(wharf_cluster::access::STACK_LABEL.to_owned(), stack.to_owned());
@@ -94,13 +99,15 @@ pub(crate) async fn create_missing(
         async move { api.create_volume(request).await.map_err(ApiError::from) }
     };
     let created = futures::future::join_all(volumes.iter().map(create)).await;
-    let mut new = Vec::new();
-    for ((name, spec), created) in volumes.iter().zip(created) {
-        match created {
-            Ok(_) if !spec.labels.contains_key(ANONYMOUS) => new.push(name.as_str()),
-            Ok(_) => {}
-            // A conflict can also be an earlier volume that is still being removed. The container must not
-            // get a directory instead of the plugin's volume then.
+    let mut new_names = Vec::new();
+    for ((name, spec), result) in volumes.iter().zip(created) {
+        match result {
+            // The random name of an anonymous volume cannot be misspelled.
+            Ok(_) if spec.labels.contains_key(ANONYMOUS) => {}
+            Ok(_) => new_names.push(name.as_str()),
+            // A conflict usually means that the volume exists, but an earlier volume of this name may also
+            // still be in removal. If the request needs a plugin, the container must not end up with a plain
+            // directory. So the volume must really exist, with that plugin.
             Err(error) if error.status == StatusCode::CONFLICT && !spec.driver.is_empty() => {
                 let existing = find(engine, name).await.map_err(|_| error)?;
                 if find_driver(&existing) != spec.driver {
@@ -113,18 +120,18 @@ pub(crate) async fn create_missing(
             Err(error) => return Err(error),
         }
     }
-    if new.is_empty() {
+    if new_names.is_empty() {
         return Ok(Vec::new());
     }
     // The warnings are optional, so the request succeeds even if the volumes cannot be listed.
-    Ok(warn_about_misspelt(&new, &read(engine).await.unwrap_or_default(), &engine.scope))
+    Ok(warn_about_misspelt(&new_names, &read(engine).await.unwrap_or_default(), &engine.scope))
 }
 
-/// Returns a warning for each of the `new` volumes whose name differs only by a typing error from the name of
-/// an existing volume.
-fn warn_about_misspelt(new: &[&str], volumes: &[v1::Volume], scope: &Scope) -> Vec<String> {
+/// Returns a warning for each of the `new_names` that differs only by a typing error from the name of an
+/// earlier volume. `volumes` includes the new ones.
+fn warn_about_misspelt(new_names: &[&str], volumes: &[v1::Volume], scope: &Scope) -> Vec<String> {
     let (new, earlier): (Vec<_>, Vec<_>) =
-        volumes.iter().partition(|volume| new.contains(&volume.name.as_str()));
+        volumes.iter().partition(|volume| new_names.contains(&volume.name.as_str()));
     let warning = |volume: &v1::Volume| {
         let name = shown_name(volume, scope);
         let similar = find_misspelt(name, earlier.iter().map(|earlier| shown_name(earlier, scope)))?;
@@ -149,8 +156,8 @@ pub(crate) async fn read(engine: &Engine) -> Result<Vec<v1::Volume>, ApiError> {
 }
 
 async fn find(engine: &Engine, name: &str) -> Result<v1::Volume, ApiError> {
-    // They are sorted by name, so `data@NODE`, which a user of this node has created, has precedence over
-    // `data`.
+    // A node's socket can show both `data` and `data@NODE` as `data`. The volumes are sorted by name, so the
+    // search from the end prefers the node's own volume.
     let found = read(engine).await?.into_iter().rfind(|volume| shown_name(volume, &engine.scope) == name);
     found.ok_or_else(|| ApiError::not_found(format!("get {name}: no such volume")))
 }
@@ -158,9 +165,11 @@ async fn find(engine: &Engine, name: &str) -> Result<v1::Volume, ApiError> {
 /// Returns the name that clients see. A node's socket shows the names of its own volumes without the node.
 pub(crate) fn shown_name<'a>(volume: &'a v1::Volume, scope: &Scope) -> &'a str {
     let Scope::Node(id) = scope else { return &volume.name };
+    // The scope has only the node's id, but the suffix is the node's name. `homes` and `copies` list the
+    // nodes that store the volume, with both id and name.
     let mut homes = volume.homes.iter().chain(&volume.copies);
-    let node = homes.find(|home| home.node_id == *id);
-    node.map_or(&volume.name, |home| local_name::shown_name(&volume.name, &home.node))
+    let own_node = homes.find(|home| home.node_id == *id);
+    own_node.map_or(&volume.name, |home| local_name::shown_name(&volume.name, &home.node))
 }
 
 fn labels(volume: &v1::Volume, scope: &Scope) -> BTreeMap<String, String> {
@@ -175,7 +184,8 @@ pub(crate) async fn describe_all(engine: &Engine, volumes: &[v1::Volume]) -> Vec
     volumes.iter().map(|volume| describe(volume, &engine.scope, &engine.mountpoints)).collect()
 }
 
-/// Returns the id of the node whose path of a volume is shown. It is empty for a volume without a node.
+/// Returns the id of the node whose path is shown for a volume: the endpoint's own node, or else the first
+/// node that has the volume's data. It is empty if there is no such node.
 fn find_node<'a>(volume: &'a v1::Volume, scope: &'a Scope) -> &'a str {
     match scope {
         Scope::Node(id) => id,
@@ -242,11 +252,13 @@ async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     };
     let created = engine.api().create_volume(create).await.map_err(ApiError::from);
     let volume = match created {
-        // Docker returns an existing volume, unless the request has other options.
+        // As in Docker, an existing volume is returned, unless the request has other options or another
+        // driver.
         Err(error) if error.status == StatusCode::CONFLICT => {
             let existing = find(engine, &name).await.map_err(|_| error)?;
-            let known = existing.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
-            if !options.is_empty() && options != known {
+            let existing_options =
+                existing.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
+            if !options.is_empty() && options != existing_options {
                 return Err(ApiError::conflict(format!("volume {name} already exists with other options")));
             }
             if !driver.is_empty() && driver != find_driver(&existing) {
@@ -290,7 +302,7 @@ async fn remove(engine: &Arc<Engine>, name: &str, force: bool) -> Reply {
 }
 
 async fn remove_named(engine: &Engine, name: String) -> Result<(), ApiError> {
-    // With `force`, the name can be used again at once, as in Docker. Volumes in use are kept nevertheless.
+    // `force` frees the name at once, as in Docker. It does not remove a volume that is in use.
     let request = RemoveVolumeRequest {
         request_id: ids::request_id(),
         name: name.clone(),
@@ -307,27 +319,19 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&["all", "label", "label!"])?;
     // As in Docker, clients before version 1.42 also remove volumes with names.
-    let all = filters.flag("all")?.unwrap_or(false) || call.version < ApiVersion(42);
-    // A node's socket prunes only the volumes that its users have created. Exactly these are shown without
-    // the `@NODE` of their stored name. The others belong to the cluster, or were moved from another node.
-    let is_own = |volume: &v1::Volume| {
-        engine.scope == Scope::Cluster || shown_name(volume, &engine.scope) != volume.name
+    let includes_named = filters.flag("all")?.unwrap_or(false) || call.version < ApiVersion(42);
+    let is_selected = |volume: &v1::Volume| {
+        is_prunable(volume, &engine.scope, includes_named)
+            && filters.matches_labels(&labels(volume, &engine.scope))
     };
-    let unused = read(engine).await?.into_iter().filter(|volume| volume.used_by.is_empty() && is_own(volume));
-    // Names in the cluster, with the names that clients see.
-    let selected: BTreeMap<String, String> = unused
-        .filter(|volume| {
-            let spec = volume.spec.clone().unwrap_or_default();
-            // As in Docker, volumes with options or plugins are kept: their data can be elsewhere, such as on
-            // an NFS server.
-            spec.options.is_empty()
-                && spec.driver.is_empty()
-                && (all || spec.labels.contains_key(ANONYMOUS))
-                && filters.matches_labels(&labels(volume, &engine.scope))
-        })
+    // The keys are the names in the cluster, and the values the names that clients see.
+    let selected: BTreeMap<String, String> = read(engine)
+        .await?
+        .into_iter()
+        .filter(is_selected)
         .map(|volume| (volume.name.clone(), shown_name(&volume, &engine.scope).to_owned()))
         .collect();
-    // The sizes are only for the user, so they may be unknown.
+    // The sizes are only for the report, so an error is ignored.
     let sizes = if selected.is_empty() {
         BTreeMap::new()
     } else {
@@ -344,6 +348,23 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
         }
     }
     reply::json(StatusCode::OK, &json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed }))
+}
+
+/// Returns whether `docker volume prune` may remove a volume. Without `includes_named`, it removes only
+/// anonymous volumes.
+fn is_prunable(volume: &v1::Volume, scope: &Scope, includes_named: bool) -> bool {
+    // A node's socket prunes only the volumes that were created at this socket. Exactly these are shown
+    // without the `@NODE` of their stored name. The others belong to the cluster, or were moved here from
+    // another node.
+    let belongs_to_endpoint = *scope == Scope::Cluster || shown_name(volume, scope) != volume.name;
+    if !volume.used_by.is_empty() || !belongs_to_endpoint {
+        return false;
+    }
+    let spec = volume.spec.clone().unwrap_or_default();
+    // As in Docker, volumes with options or plugins are kept: their data can be elsewhere, such as on an NFS
+    // server.
+    let is_plain_directory = spec.options.is_empty() && spec.driver.is_empty();
+    is_plain_directory && (includes_named || spec.labels.contains_key(ANONYMOUS))
 }
 
 #[cfg(test)]

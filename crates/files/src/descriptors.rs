@@ -18,18 +18,19 @@ pub const MAX_MESSAGE: usize = 16 * 1024;
 pub fn send(socket: RawFd, message: &[u8], fds: &[&OwnedFd]) -> io::Result<()> {
     let fds: Vec<RawFd> = fds.iter().map(|fd| fd.as_raw_fd()).collect();
     let rights = [ControlMessage::ScmRights(&fds)];
+    // Without descriptors, no control message is sent.
     let control = if fds.is_empty() { &rights[..0] } else { &rights[..] };
     sendmsg::<()>(socket, &[IoSlice::new(message)], control, MsgFlags::MSG_NOSIGNAL, None)?;
     Ok(())
 }
 
-/// Receives the available bytes and file descriptors. No bytes mean the end of the stream.
+/// Receives the available bytes and file descriptors. An empty list of bytes means the end of the stream.
 ///
 /// # Errors
 /// If no message arrived within the socket's timeout, or the socket failed.
 pub fn receive(socket: RawFd) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     let mut bytes = vec![0; MAX_MESSAGE];
-    // No message carries more than three descriptors.
+    // Room for four descriptors is enough, because no message carries more than three.
     let mut space = cmsg_space!([RawFd; 4]);
     let mut fds = Vec::new();
     let count = {

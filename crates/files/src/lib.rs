@@ -99,12 +99,15 @@ pub fn remove_temporary_files(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether a file name has the form `PREFIX` + `PID-NUMBER.tmp`, such as `.a.12-0.tmp` for the prefix
+/// `.a.`.
 fn is_temporary_name(name: &[u8], prefix: &[u8]) -> bool {
     let unique = name
         .strip_prefix(prefix)
         .and_then(|rest| rest.strip_suffix(TEMPORARY_EXTENSION.as_bytes()))
         .and_then(|rest| rest.strip_suffix(b"."));
-    // For the prefix `.a.`, this excludes the temporary files of `a.b`.
+    // Only digits and hyphens may follow the prefix. Otherwise `.a.` would also match `.a.b.12-0.tmp`, which
+    // belongs to the file `a.b`.
     unique.is_some_and(|unique| unique.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-'))
 }
 

@@ -69,7 +69,9 @@ impl AccessToken {
 
     fn write(&self, prefix: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ClusterUrl { addresses, ca_hash, registry } = &self.cluster;
-        // An id that is not hexadecimal belongs to no account. Its text cannot be parsed.
+        // The id, the secret and the hash are all hexadecimal text, so they are decoded together. That fails
+        // only for an invalid id, which belongs to no account. The result is then a text that cannot be
+        // parsed.
         let mut bytes =
             hex::decode(format!("{}{}{ca_hash}", self.account, self.secret.reveal())).unwrap_or_default();
         bytes.extend(addresses.join(",").bytes());

@@ -139,9 +139,20 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(generate_serial_number()?);
         (params.not_before, params.not_after) = choose_validity_period(now, lifetime)?;
-        let signers = std::iter::once(self).chain(self.successor.as_deref());
-        let signed = signers.map(|signer| Ok(params.signed_by(&request.public_key, &signer.issuer)?.pem()));
-        signed.collect::<Result<_, _>>().map_err(AuthorityError::Sign)
+        // During a rotation, the result has two certificates: one from this CA, and then one from its
+        // successor.
+        let mut certificates = String::new();
+        for signer in self.signers() {
+            let certificate =
+                params.signed_by(&request.public_key, &signer.issuer).map_err(AuthorityError::Sign)?;
+            certificates.push_str(&certificate.pem());
+        }
+        Ok(certificates)
+    }
+
+    /// Returns this CA, followed by its successor if there is one.
+    fn signers(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.successor.as_deref())
     }
 
     /// Signs a certificate with the identity and names of an earlier certificate.
@@ -171,16 +182,15 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Returns the hash that join tokens contain. It is the hash of the successor, so that new tokens outlast
-    /// the rotation.
+    /// Returns the hash that join tokens contain. During a rotation, it is the hash of the successor, so that
+    /// new tokens stay valid afterwards.
     pub fn hash(&self) -> CaHash {
         CaHash::of_der(&self.successor.as_deref().unwrap_or(self).certificate_der)
     }
 
     /// Returns the hashes of this authority and its successor.
     pub fn hashes(&self) -> Vec<CaHash> {
-        let signers = std::iter::once(self).chain(self.successor.as_deref());
-        signers.map(|signer| CaHash::of_der(&signer.certificate_der)).collect()
+        self.signers().map(|signer| CaHash::of_der(&signer.certificate_der)).collect()
     }
 }
 
@@ -229,8 +239,8 @@ fn create_alternative_names(role: Role, names: &[SubjectName]) -> Result<Vec<San
             name.parse::<SubjectName>()?;
         }
     }
-    // Roles without servers get no names, even if the renewed certificate of an agent from below feature
-    // level 5 had some.
+    // Roles without servers get no names, even if some are requested. That happens when an agent renews a
+    // certificate that was issued below feature level 5 and has names.
     let Some(role_name) = role.server_name() else { return Ok(Vec::new()) };
     [SubjectName::Dns(role_name.to_owned())]
         .iter()
@@ -245,7 +255,8 @@ fn create_alternative_names(role: Role, names: &[SubjectName]) -> Result<Vec<San
 
 fn generate_serial_number() -> Result<SerialNumber, KeyError> {
     let mut bytes: [u8; 16] = generate_random_bytes()?;
-    // A positive number without a leading zero byte.
+    // Clearing the highest bit makes the number positive, and setting the next one avoids a leading zero
+    // byte.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }
@@ -270,15 +281,20 @@ fn choose_clock_allowance(lifetime: Duration) -> Duration {
     lifetime.clamp(MIN_CLOCK_ALLOWANCE, MAX_CLOCK_ALLOWANCE)
 }
 
-/// Returns the time between issue and expiry of a certificate with the given validity period. This reverses
-/// [`choose_clock_allowance`], because the period is the lifetime plus the allowance.
+/// Returns the time between issue and expiry of a certificate with the given validity period. The period is
+/// the lifetime plus the allowance, so this reverses [`choose_clock_allowance`]:
+///
+/// * A period of at least 2 days has the longest allowance: 91 days give 90 days.
+/// * A period of at most 10 minutes has the shortest allowance: 6 minutes give 1 minute.
+/// * In between, the allowance equals the lifetime: 2 hours give 1 hour.
 pub(crate) fn remove_clock_allowance(period: Duration) -> Duration {
-    let lifetime_if_long = period.saturating_sub(MAX_CLOCK_ALLOWANCE);
-    let lifetime_if_short = period.saturating_sub(MIN_CLOCK_ALLOWANCE);
-    // The allowance of `choose_clock_allowance` has its largest value for long lifetimes and its smallest
-    // value for short ones. Between these, it equals the lifetime, so half of the period lies before the
-    // issue.
-    if lifetime_if_long >= MAX_CLOCK_ALLOWANCE { lifetime_if_long } else { lifetime_if_short.min(period / 2) }
+    if period >= 2 * MAX_CLOCK_ALLOWANCE {
+        period - MAX_CLOCK_ALLOWANCE
+    } else if period <= 2 * MIN_CLOCK_ALLOWANCE {
+        period.saturating_sub(MIN_CLOCK_ALLOWANCE)
+    } else {
+        period / 2
+    }
 }
 
 /// Reason why an authority cannot be created, loaded or used.

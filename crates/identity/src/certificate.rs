@@ -99,8 +99,9 @@ pub(crate) fn parse_first_pem(pem: &str) -> Result<CertificateDer<'static>, Cert
         .map_err(|error| CertificateError::Malformed { reason: error.to_string() })
 }
 
-/// Returns the certificates in a PEM text, which are at least one.
+/// Returns the certificates in a PEM text. Fails if there is none, so the list is never empty.
 pub(crate) fn parse_all_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    // This checks the size of the text, and that it has a certificate.
     parse_first_pem(pem)?;
     let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
     certificates.map_err(|error| CertificateError::Malformed { reason: error.to_string() })

@@ -54,7 +54,8 @@ impl AsyncRead for ClientStream {
                     let reason = describe_tls_error(tls);
                     io::Error::new(REJECTED, DialError::Tls { address, reason })
                 }
-                // rustls would explain to developers how to end a connection.
+                // The text of rustls for this error tells developers how to close a connection, which does
+                // not help users.
                 None if error.kind() == io::ErrorKind::UnexpectedEof => {
                     io::Error::new(error.kind(), "it closed the connection")
                 }

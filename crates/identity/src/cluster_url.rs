@@ -23,7 +23,8 @@ pub struct ClusterUrl {
 }
 
 impl ClusterUrl {
-    /// Returns the URL with these parts, if the addresses are valid. Commas separate them.
+    /// Returns the URL with these parts. `addresses` is a list with commas. Returns `None` if an address or
+    /// the registry is empty or has an invalid character.
     pub(crate) fn from_parts(addresses: &str, ca_hash: CaHash, registry: Option<&str>) -> Option<Self> {
         let is_allowed =
             |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']' | '%');

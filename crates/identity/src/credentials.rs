@@ -39,33 +39,18 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Parses credentials and checks that they match: the authority signed the certificate, and the
-    /// certificate is for this key and for a member of the authority's cluster. An expired certificate is
-    /// accepted, see [`Credentials::is_expired`].
+    /// Parses credentials and checks that they match: at least one of the CAs has signed the certificate or
+    /// its twin, and the certificate is for this key and for a member of the CAs' cluster. An expired
+    /// certificate is accepted, see [`Credentials::is_expired`].
     pub fn from_pem(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Self, CredentialsError> {
         let authorities = parse_all_pem(ca_pem).map_err(CredentialsError::Authority)?;
         let certificates = parse_all_pem(cert_pem)?;
         let leaf = Leaf::from_der(&certificates[0])?;
-        let mut signers = Vec::new();
-        for authority in &authorities {
-            let ca = parse_certificate(authority).map_err(CredentialsError::Authority)?;
-            let cluster = read_cluster_id(&ca).map_err(CredentialsError::Authority)?;
-            if !ca.is_ca() || cluster != leaf.identity.cluster {
-                return Err(CredentialsError::NotSigned);
-            }
-            let is_signed = |der: &CertificateDer<'_>| {
-                parse_certificate(der).is_ok_and(|cert| cert.verify_signature(Some(ca.public_key())).is_ok())
-            };
-            if is_signed(&certificates[0])
-                || find_twin(&certificates[0], &certificates[1..]).is_some_and(is_signed)
-            {
-                signers.push(CaHash::of_der(authority));
-            }
-        }
-        if signers.is_empty() {
+        let signing_cas = count_signing_cas(&authorities, &certificates, &leaf.identity.cluster)?;
+        if signing_cas == 0 {
             return Err(CredentialsError::NotSigned);
         }
-        let is_consistent = signers.len() == authorities.len() && signers.len() == certificates.len();
+        let is_consistent = signing_cas == authorities.len() && signing_cas == certificates.len();
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| CredentialsError::Key)?;
         // The chain includes the authority, so that a joining member can compare it with the hash in its
         // token.
@@ -183,6 +168,35 @@ impl Credentials {
     pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.certified_key)
     }
+}
+
+/// Returns how many of the `authorities` have signed the member's certificate or its twin. `certificates`
+/// starts with the member's certificate.
+///
+/// # Errors
+/// If one of the authorities cannot be parsed, or is not a CA of `cluster`.
+fn count_signing_cas(
+    authorities: &[CertificateDer<'static>],
+    certificates: &[CertificateDer<'static>],
+    cluster: &str,
+) -> Result<usize, CredentialsError> {
+    let mut count = 0;
+    for authority in authorities {
+        let ca = parse_certificate(authority).map_err(CredentialsError::Authority)?;
+        let ca_cluster = read_cluster_id(&ca).map_err(CredentialsError::Authority)?;
+        if !ca.is_ca() || ca_cluster != cluster {
+            return Err(CredentialsError::NotSigned);
+        }
+        let is_signed = |der: &CertificateDer<'_>| {
+            parse_certificate(der).is_ok_and(|cert| cert.verify_signature(Some(ca.public_key())).is_ok())
+        };
+        if is_signed(&certificates[0])
+            || find_twin(&certificates[0], &certificates[1..]).is_some_and(is_signed)
+        {
+            count += 1;
+        }
+    }
+    Ok(count)
 }
 
 impl fmt::Debug for Credentials {

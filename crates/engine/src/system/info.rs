@@ -1,4 +1,5 @@
-//! Handles `GET /info`, which `docker info` shows.
+//! Handles `GET /info`, which `docker info` shows. A node's endpoint describes that node. The cluster's
+//! endpoint shows the sums of CPUs and memory of all nodes, and takes other properties from a single node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,8 +25,8 @@ use crate::{
 /// Address that clients use to log in to Docker Hub.
 const INDEX_SERVER: &str = "https://index.docker.io/v1/";
 
-/// Data for the response. Parts that cannot be read stay empty, because many clients request this information
-/// at their start.
+/// Data for the response. Parts that cannot be read stay empty instead of failing the request, because many
+/// clients send it when they start.
 #[derive(Default)]
 struct Facts {
     nodes: Vec<v1::Node>,
@@ -73,12 +74,12 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
     };
     let running = count("running") + count("restarting");
     let paused = count("paused");
-    let runtimes: Vec<&String> =
-        descriptions().next().map_or_else(Vec::new, |node| node.runtimes.iter().collect());
+    let first_node = descriptions().next();
+    let runtimes: Vec<&String> = first_node.map_or_else(Vec::new, |node| node.runtimes.iter().collect());
     // Nodes list their default runtime first.
     let default_runtime = runtimes.first().map_or("crun", |name| name.as_str());
-    let kernel = descriptions().next().map_or_else(kernel_version, |node| node.kernel.clone());
-    let cgroups = descriptions().next().map_or("v2", |node| node.cgroups.as_str());
+    let kernel = first_node.map_or_else(kernel_version, |node| node.kernel.clone());
+    let cgroups = first_node.map_or("v2", |node| node.cgroups.as_str());
     let name = match (scope, facts.nodes.first()) {
         (Scope::Cluster, _) => "wharf",
         (Scope::Node(_), Some(node)) => &node.name,
@@ -164,7 +165,7 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
         "CPUSet",
         "PidsLimit",
         "IPv4Forwarding",
-        // Networks do not depend on these settings of the kernel, and clients warn without them.
+        // Wharf's networks do not depend on these two kernel settings, but clients warn if they are false.
         "BridgeNfIptables",
         "BridgeNfIp6tables",
         "OomKillDisable",

@@ -14,6 +14,7 @@ use crate::{
     error::ApiError,
     images,
     reply::{self, Reply},
+    version::ApiVersion,
     volumes,
 };
 
@@ -28,34 +29,18 @@ pub(super) async fn usage(engine: &Arc<Engine>, call: &Call) -> Reply {
     let is_selected = |name: &str| types.is_empty() || types.contains(&name);
     let containers = containers::list(engine).await?;
     let needs_sizes = ["build-cache", "container", "volume"].into_iter().any(is_selected);
-    let node = if needs_sizes { measure_disk_usage(engine).await? } else { Default::default() };
+    // Measuring takes long, and only the sizes of images are known without it.
+    let measured = if needs_sizes { measure_disk_usage(engine).await? } else { Default::default() };
     let mut usage = json!({});
     if is_selected("image") {
         let all = images::list(engine).await?;
-        // Images share layers, which count once.
-        let layers: BTreeMap<&String, u64> =
-            all.iter().flat_map(|image| image.layers.iter().zip(image.layer_sizes.iter().copied())).collect();
-        usage["LayersSize"] = json!(layers.values().sum::<u64>());
-        let mut layer_users: BTreeMap<&String, u32> = BTreeMap::new();
-        for layer in all.iter().flat_map(|image| &image.layers) {
-            *layer_users.entry(layer).or_default() += 1;
-        }
-        let users = images::list_image_users(&containers);
-        let describe = |image: &ImageDetails| {
-            let sizes = image.layers.iter().zip(&image.layer_sizes);
-            let shared: u64 = sizes.filter(|(layer, _)| layer_users[*layer] > 1).map(|(_, size)| *size).sum();
-            let mut described = images::summarize(image, &users, call.version);
-            // Lists of images omit these numbers, at least in older versions of the API.
-            described["SharedSize"] = json!(shared);
-            described["Containers"] = json!(images::find_containers_using(image, &users).count());
-            described
-        };
-        usage["Images"] = all.iter().map(describe).collect();
+        usage["LayersSize"] = json!(sum_layer_sizes(&all));
+        usage["Images"] = describe_images(&all, &containers, call.version);
     }
     if is_selected("container") {
         engine.load_mountpoints(containers::list_nodes_with_volumes(&containers)).await;
         let describe = |container: &Container| {
-            describe_container(engine, container, node.tasks.get(&container.task.id).copied())
+            describe_container(engine, container, measured.tasks.get(&container.task.id).copied())
         };
         usage["Containers"] = containers.iter().map(describe).collect();
     }
@@ -63,17 +48,45 @@ pub(super) async fn usage(engine: &Arc<Engine>, call: &Call) -> Reply {
         let all = volumes::read(engine).await?;
         let add_usage = |(volume, mut described): (&v1::Volume, Value)| {
             // -1 means that the size is unknown.
-            let size =
-                node.volumes.get(&volume.name).map_or(-1, |size| i64::try_from(*size).unwrap_or(i64::MAX));
+            let size = measured
+                .volumes
+                .get(&volume.name)
+                .map_or(-1, |size| i64::try_from(*size).unwrap_or(i64::MAX));
             described["UsageData"] = json!({ "Size": size, "RefCount": volume.used_by.len() });
             described
         };
         usage["Volumes"] = all.iter().zip(volumes::describe_all(engine, &all).await).map(add_usage).collect();
     }
     if is_selected("build-cache") {
-        usage["BuildCache"] = describe_build_cache(node.build_cache);
+        usage["BuildCache"] = describe_build_cache(measured.build_cache);
     }
     reply::json(StatusCode::OK, &usage)
+}
+
+/// Returns the total size of the images. A layer that several images share counts once.
+fn sum_layer_sizes(all: &[ImageDetails]) -> u64 {
+    let sizes: BTreeMap<&String, u64> =
+        all.iter().flat_map(|image| image.layers.iter().zip(image.layer_sizes.iter().copied())).collect();
+    sizes.values().sum()
+}
+
+/// Describes images as in a list, and adds the size of their shared layers and the number of their
+/// containers.
+fn describe_images(all: &[ImageDetails], containers: &[Container], version: ApiVersion) -> Value {
+    let mut uses_by_layer: BTreeMap<&String, u32> = BTreeMap::new();
+    for layer in all.iter().flat_map(|image| &image.layers) {
+        *uses_by_layer.entry(layer).or_default() += 1;
+    }
+    let users = images::list_image_users(containers);
+    let describe = |image: &ImageDetails| {
+        let sizes = image.layers.iter().zip(&image.layer_sizes);
+        let shared: u64 = sizes.filter(|(layer, _)| uses_by_layer[*layer] > 1).map(|(_, size)| *size).sum();
+        let mut described = images::summarize(image, &users, version);
+        described["SharedSize"] = json!(shared);
+        described["Containers"] = json!(images::find_containers_using(image, &users).count());
+        described
+    };
+    all.iter().map(describe).collect()
 }
 
 fn describe_container(engine: &Engine, container: &Container, size: Option<u64>) -> Value {
