@@ -139,3 +139,17 @@ fn add_users(table: &mut Table, files: &[ProxyFile]) -> String {
     }
     problem
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_of_the_routes_ends_with_the_last_route() {
+        let mut config = ProxyConfig::default();
+        config.apply(ProxyNews { http_port: 80, table: "unreadable".into(), ..ProxyNews::default() });
+        assert_ne!(config.problem, "");
+        config.apply(ProxyNews::default());
+        assert_eq!(config.problem, "");
+    }
+}

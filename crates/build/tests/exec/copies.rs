@@ -141,3 +141,20 @@ async fn the_maintainer_is_the_author_of_the_image() {
     assert_eq!(document.author.as_deref(), Some("us <us@example.org>"));
     assert_eq!(document.config.labels["maintainer"], "label");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_keeps_the_capabilities_of_a_file() {
+    // Revision 2, effective, with CAP_NET_BIND_SERVICE permitted.
+    const CAPABILITIES: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let test = BuildTest::new(|container| {
+        let server = container.rootfs.join("server");
+        fs::write(&server, "program").unwrap();
+        xattr::set(&server, "security.capability", &CAPABILITIES).unwrap();
+        0
+    });
+    let dockerfile =
+        "FROM scratch AS source\nRUN setcap\nFROM scratch\nCOPY --from=source --chown=5:6 /server /";
+    let built = test.build(new_spec(dockerfile)).await.unwrap();
+    let copied = test.inspect(&built, |root| xattr::get(root.join("server"), "security.capability").unwrap());
+    assert_eq!(copied.await, Some(CAPABILITIES.to_vec()));
+}
