@@ -41,6 +41,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DELETION_INTERVAL: Duration = Duration::from_millis(5);
 /// Longest time without a controller before a wait fails.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a wait that was opened again counts as working.
+const STABLE_TIME: Duration = Duration::from_secs(30);
 /// Longest wait until a node has changed the networks of a container.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the node's last exit code after the cluster has shown the removal.
@@ -119,7 +121,7 @@ async fn open_exit_wait(
 }
 
 /// Returns the code of the exit that `exit_wait` waits for. If the wait breaks, it is opened again until
-/// `RETRY_TIMEOUT` after the first interruption.
+/// `RETRY_TIMEOUT` after the interruption began.
 async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Session) -> Result<i32, ApiError> {
     let mut last_error = match exit_wait.finish().await {
         Ok(ended) => return Ok(ended.code),
@@ -127,7 +129,7 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
     };
     // The agent has restarted, or another controller leads now. The program may have exited during the
     // interruption.
-    let deadline = Instant::now() + RETRY_TIMEOUT;
+    let mut deadline = Instant::now() + RETRY_TIMEOUT;
     while Instant::now() < deadline {
         tracing::debug!(container = container.name(), error = %last_error, "waiting again for an exit");
         sleep(RETRY_INTERVAL).await;
@@ -140,10 +142,19 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
             Ok(Some(_)) | Err(_) => {}
         }
         last_error = match exit_wait {
-            Ok(exit_wait) => match exit_wait.finish().await {
-                Ok(ended) => return Ok(ended.code),
-                Err(error) => error,
-            },
+            Ok(exit_wait) => {
+                let opened = Instant::now();
+                let error = match exit_wait.finish().await {
+                    Ok(ended) => return Ok(ended.code),
+                    Err(error) => error,
+                };
+                // The wait has worked for a while, so this is a new interruption, and it gets the whole time
+                // again.
+                if opened.elapsed() > STABLE_TIME {
+                    deadline = Instant::now() + RETRY_TIMEOUT;
+                }
+                error
+            }
             Err(error) => error,
         };
     }
