@@ -113,16 +113,16 @@ pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
             && until.is_none_or(|until| created < until)
             && filters.matches_labels(&container.labels())
     };
-    let unused: Vec<Container> = lookup::list(engine).await?.into_iter().filter(is_unused).collect();
-    // The sizes have to be read before the containers are gone. They are only for the report, so an error is
-    // ignored.
+    // The sizes are only for the report, so an error is ignored. Reading them is slow, so it comes before the
+    // list: a container that starts between the list and its removal is removed all the same.
     let sizes = super::sizes::read_sizes(engine).await.unwrap_or_default();
+    let unused: Vec<Container> = lookup::list(engine).await?.into_iter().filter(is_unused).collect();
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
     let removals = unused.iter().map(|container| remove_container(engine, container, AnonymousVolumes::Keep));
     for (container, removed) in unused.iter().zip(futures::future::join_all(removals).await) {
-        // A failed removal is only left out of the report: another client may have removed or started the
-        // container meanwhile.
+        // A failed removal is only left out of the report: another client may have removed the container
+        // meanwhile.
         if removed.is_ok() {
             reclaimed += sizes.bytes_of(container);
             deleted.push(container.id());
