@@ -34,8 +34,8 @@ pub(crate) const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to the controller at `address` (host:port). The channel uses the current credentials of the cell,
-/// also when it reconnects.
+/// Connects to the controller at `address` (host:port). `cell` holds this machine's certificate and key,
+/// which a renewal replaces. The channel reads them at each handshake, so it reconnects with the latest ones.
 pub async fn connect(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
     connect_with(address, DialTarget::new(address, cell, Protocols::Http2)?).await
 }
@@ -54,8 +54,8 @@ pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, Di
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
-/// Makes a handshake with the member of the cluster that has this role at `address`, and returns its
-/// certificate.
+/// Returns the certificate of the server at `address`, which must be a member of the cluster with this role.
+/// `own` are the credentials that this machine presents in the handshake.
 pub async fn fetch_certificate(address: &str, role: Role, own: &Credentials) -> Result<Leaf, DialError> {
     fetch_server_certificate(address, role, own, Protocols::Http2AndHttp1).await
 }
@@ -72,8 +72,9 @@ async fn fetch_server_certificate(
     own: &Credentials,
     protocols: Protocols,
 ) -> Result<Leaf, DialError> {
-    // The handshake marks a cell as outdated if the server presents other CAs. A temporary cell is used, so
-    // that a server that lags behind in a CA rotation does not trigger a renewal.
+    // If the server presents other CAs than ours, the handshake marks the credentials in the cell as
+    // outdated, which triggers their renewal. A server that only lags behind in a CA rotation must not cause
+    // that, so the handshake gets a temporary cell.
     let stream = DialTarget::new(address, &CredentialsCell::new(own.clone()), protocols)?
         .open_with_timeout(role)
         .await?;
@@ -98,7 +99,7 @@ pub(crate) async fn connect_with(address: &str, target: DialTarget) -> Result<Ch
 pub(crate) struct DialTarget {
     address: Arc<str>,
     config: Arc<ClientConfig>,
-    /// Credentials whose expiry is checked before connecting, or `None` for a joining member.
+    /// Credentials whose expiry is checked before connecting, or `None` for a client without a certificate.
     cell: Option<CredentialsCell>,
 }
 
@@ -109,7 +110,7 @@ impl DialTarget {
         Ok(Self { address: address.into(), config, cell: Some(cell.clone()) })
     }
 
-    /// Returns the target of a joining member, which has no certificate.
+    /// Returns a target for a client that has no certificate, such as a machine that is joining the cluster.
     pub(crate) fn anonymous(address: &str, config: Arc<ClientConfig>) -> Self {
         Self { address: address.into(), config, cell: None }
     }
@@ -124,6 +125,7 @@ impl DialTarget {
     /// Opens a connection and performs the TLS handshake with a server of this role.
     async fn open(&self, role: Role) -> Result<ClientStream, DialError> {
         let address = || self.address.to_string();
+        // The server would reject an expired certificate. This check gives a better error, with both times.
         if let Some(credentials) = self.cell.as_ref().map(CredentialsCell::get)
             && let now = SystemTime::now()
             && credentials.is_expired(now)
@@ -148,6 +150,7 @@ impl DialTarget {
 /// Converts an error of the TLS handshake with `address`.
 fn to_dial_error(address: String, error: &std::io::Error) -> DialError {
     match find_cause::<rustls::Error>(error) {
+        // A client with a token trusts only the CA whose hash is in the token (the "pin").
         Some(tls) if find_pin_error(tls) == Some(PinError::OtherCluster) => {
             DialError::OtherCluster { address }
         }
@@ -156,8 +159,8 @@ fn to_dial_error(address: String, error: &std::io::Error) -> DialError {
     }
 }
 
-/// Returns the name that the certificate of every server with this role contains. It replaces the check of
-/// their addresses.
+/// Returns the fixed DNS name that is in the certificate of every server with this role. TLS verifies this
+/// name instead of the host that was dialled.
 fn build_server_name(role: Role) -> Result<ServerName<'static>, DialError> {
     let name = role.server_name().and_then(|name| ServerName::try_from(name).ok());
     name.ok_or_else(|| DialError::Setup { reason: format!("the role {role} has no servers") })
@@ -240,6 +243,7 @@ pub enum DialError {
     All { attempts: Vec<DialError> },
 }
 
+/// Formats the errors of several attempts, each on a new, indented line.
 pub(crate) fn format_attempts(attempts: &[impl std::fmt::Display]) -> String {
     attempts.iter().map(|attempt| format!("\n  {attempt}")).collect()
 }

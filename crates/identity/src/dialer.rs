@@ -11,7 +11,8 @@ use tonic::transport::Channel;
 use crate::credentials::CredentialsCell;
 use crate::dial::{DialError, connect};
 
-/// Time after which the next controller is tried too. A machine that is down does not respond at all.
+/// Time after which the next controller is tried in parallel. A machine that is down does not respond at all,
+/// so waiting for its error would take the whole connect timeout.
 const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
 /// Channel to a controller.
@@ -70,13 +71,13 @@ impl Dialer {
     /// Connects to the first controller that responds. Attempts start one after the other with a short delay,
     /// and run concurrently.
     pub async fn connect(&self) -> Result<Connected, DialError> {
-        let mut addresses = self.addresses().into_iter();
+        let mut untried = self.addresses().into_iter();
         let mut running = JoinSet::new();
         let mut errors = Vec::new();
         loop {
-            let next = addresses.next();
-            let has_next = next.is_some();
-            if let Some(address) = next {
+            let next_address = untried.next();
+            let are_all_started = next_address.is_none();
+            if let Some(address) = next_address {
                 let cell = self.cell.clone();
                 running.spawn(async move {
                     let channel = connect(&address, &cell).await?;
@@ -90,8 +91,9 @@ impl Dialer {
             loop {
                 tokio::select! {
                     finished_attempt = running.join_next() => match finished_attempt {
-                        None if has_next => break,
-                        None => return Err(combine_errors(errors)),
+                        // `None` means that no attempt is running: all that were started have failed.
+                        None if are_all_started => return Err(combine_errors(errors)),
+                        None => break,
                         Some(Ok(Ok(connected))) => {
                             self.prefer(&connected.address);
                             return Ok(connected);
@@ -99,14 +101,15 @@ impl Dialer {
                         Some(Ok(Err(error))) => errors.push(error),
                         Some(Err(panic)) => errors.push(DialError::Setup { reason: panic.to_string() }),
                     },
-                    () = &mut delay, if has_next => break,
+                    () = &mut delay, if !are_all_started => break,
                 }
             }
         }
     }
 }
 
-/// Combines the errors of all attempts. Equal errors, which have a local cause, are reported once.
+/// Combines the errors of all attempts. An error with a local cause, such as an expired certificate, is the
+/// same for every attempt, so it is reported once.
 fn combine_errors(mut attempts: Vec<DialError>) -> DialError {
     attempts.dedup();
     match attempts.len() {

@@ -18,8 +18,7 @@ pub(crate) fn find_cause<'a, E: StdError + 'static>(error: &'a (dyn StdError + '
         if let Some(found) = error.downcast_ref::<E>() {
             return Some(found);
         }
-        // The source of an I/O error is the source of its inner error, which would skip the inner error
-        // itself.
+        // `io::Error::source` skips the error that the I/O error wraps, so that one is taken with `get_ref`.
         next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),
@@ -39,6 +38,8 @@ pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
 
 /// Describes a TLS error from the client's or server's own point of view; "it" is the other side.
 pub(crate) fn describe_tls_error(error: &Error) -> String {
+    // A client with a token trusts only the CA whose hash is in the token (the "pin"). The errors of that
+    // check have their own messages.
     if let Some(pin) = find_pin_error(error) {
         return pin.to_string();
     }

@@ -5,9 +5,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use wharf_files::{Durability, if_exists, parent, remove_temporary_files, write_atomically};
-
-use wharf_files::sync_parent;
+use wharf_files::{Durability, if_exists, parent, remove_temporary_files, sync_parent, write_atomically};
 
 /// Largest size of a file that is read, in bytes. Valid files are much smaller.
 const MAX_FILE_SIZE: u64 = 1024 * 1024;
@@ -20,6 +18,7 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     let is_missing = |directory: &&Path| !directory.as_os_str().is_empty() && !directory.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    // A new directory survives a crash only after its parent was synced. The outermost one comes first.
     missing.into_iter().rev().try_for_each(sync_parent)
 }
 
@@ -44,7 +43,9 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub(crate) fn read_text(path: &Path) -> io::Result<Option<String>> {
     let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
     let mut text = String::new();
-    if file.take(MAX_FILE_SIZE + 1).read_to_string(&mut text)? as u64 > MAX_FILE_SIZE {
+    // One byte more than the limit is enough to detect a file that is too large.
+    let length = file.take(MAX_FILE_SIZE + 1).read_to_string(&mut text)?;
+    if length as u64 > MAX_FILE_SIZE {
         return Err(io::Error::new(ErrorKind::FileTooLarge, format!("larger than {MAX_FILE_SIZE} bytes")));
     }
     Ok(Some(text))

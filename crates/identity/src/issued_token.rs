@@ -1,5 +1,5 @@
-//! Checks the join token in a member's request. Controllers use this module; [`crate::JoinToken`] is the
-//! token as its user sees it.
+//! Checks the secret that a machine sends when it joins the cluster against the join tokens that the cluster
+//! has issued. Controllers use this module. The token that a user copies is a [`crate::JoinToken`].
 
 use std::time::SystemTime;
 
@@ -14,10 +14,10 @@ use crate::token::TokenSecret;
 pub struct IssuedToken {
     /// Role that the token is for.
     pub role: Role,
-    /// Secret.
+    /// Random part of the token, which a join request must contain.
     pub secret: TokenSecret,
-    /// Time of expiry; `None` until the token is rotated. Keeping rotated tokens allows a more precise error
-    /// than forgetting them.
+    /// Time of expiry, or `None` if the token does not expire. A token that was replaced by a rotation is
+    /// kept with an expiry time, so that its users get the error "expired" instead of "unknown".
     pub expires: Option<SystemTime>,
 }
 

@@ -63,6 +63,7 @@ pub async fn join(
     if token.role != details.role {
         return Err(JoinError::WrongRole { requested: details.role, token: token.role });
     }
+    // An earlier attempt may have left its key.
     let key = match directory.load_join_key()? {
         Some(key) => key,
         None => {
@@ -98,6 +99,7 @@ pub async fn join(
         let credentials = check_response(&response, &key.key_pem, token)
             .map_err(|reason| JoinError::Response { address: address.clone(), reason })?;
         directory.save(&credentials).map_err(JoinError::Save)?;
+        // The key is now part of the saved identity, so the copy for repeated requests is no longer needed.
         directory.remove_join_key();
         return Ok(JoinResult { credentials, raft_id: response.raft_id, controllers: response.controllers });
     }
@@ -131,6 +133,8 @@ pub async fn join_with_retries(
     Ok(joined)
 }
 
+/// Sends the request to one controller. An error status becomes `JoinError::Refused` if the request itself is
+/// at fault, and `JoinError::Unavailable` otherwise.
 async fn send_join_request(
     address: &str,
     config: Arc<ClientConfig>,
@@ -158,7 +162,8 @@ async fn send_join_request(
     })
 }
 
-/// Returns the credentials in a response if they match the request.
+/// Returns the credentials in a response, after checking that they belong to our key, to the token's CA and
+/// role, and to the member and cluster that the response names.
 fn check_response(
     response: &JoinResponse,
     key_pem: &str,
@@ -181,7 +186,7 @@ pub enum InvalidResponse {
     /// The certificate does not match the key or the authority.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The certificate was signed by another authority than the trusted one.
+    /// The CA whose hash is in the token is not among the CAs in the response.
     #[error("its authority is not the one that signed the controller's own certificate")]
     Authority,
     /// The certificate contains another identity.

@@ -27,9 +27,9 @@ use crate::tcp::{TcpMonitor, reduce_delays};
 /// Time after which a connection is closed unless its client has authenticated. It is twice the timeout of a
 /// join request.
 const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(60);
-/// Time for which a full listener makes new connections wait instead of evicting. It starts when the oldest
-/// connection was accepted, and again whenever a client authenticates. Thousands of agents connect at once
-/// after an election, and must not evict each other.
+/// Grace period during which a full listener makes new connections wait instead of evicting. Thousands of
+/// agents connect at once after an election, and must not evict each other. The period starts when the
+/// connection to be evicted was accepted, and starts again whenever any client authenticates.
 const EVICTION_DELAY: Duration = Duration::from_millis(250);
 /// Interval at which a full listener checks whether it can admit the waiting connection.
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -84,12 +84,14 @@ impl Listener {
         }
     }
 
+    /// Waits until there is capacity for one more anonymous connection, and then adds `tcp` to the table.
     async fn admit(&self, tcp: TcpStream, remote: SocketAddr) -> AcceptedStream {
         let origin = find_origin(remote.ip());
         while !self.table.lock().evict_if_full(self.max_anonymous, origin, Instant::now()) {
             sleep(CAPACITY_POLL_INTERVAL).await;
         }
-        // This fails if the connection is lost, which its first read shows, too.
+        // Setting socket options fails if the connection is lost. The first read reports that, so the error
+        // is ignored here.
         let _ = reduce_delays(&tcp);
         let monitor = TcpMonitor::attach(&tcp);
         let number = self.table.lock().insert(origin, monitor.clone());
@@ -107,20 +109,25 @@ impl Listener {
 struct AnonymousConnections {
     /// Connections of each origin, by ascending numbers, so the oldest comes first. No inner map is empty.
     by_origin: HashMap<IpAddr, BTreeMap<u64, AnonymousConnection>>,
+    /// Number of connections of all origins.
     count: usize,
+    /// Sequence number of the latest connection.
     last_number: u64,
+    /// Time at which any client of this listener last authenticated.
     last_authentication: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct AnonymousConnection {
     accepted: Instant,
+    /// Handle with which the socket can be shut down while the server owns it.
     connection: TcpMonitor,
-    /// Task that closes the connection at the end of its lifetime.
+    /// Tokio task that closes the connection after `ANONYMOUS_LIFETIME`.
     expiry: JoinHandle<()>,
 }
 
 impl AnonymousConnections {
+    /// Adds a connection and starts the timer for its lifetime. Returns its sequence number.
     fn insert(&mut self, origin: IpAddr, connection: TcpMonitor) -> u64 {
         let expiring = connection.clone();
         let expiry = tokio::spawn(async move {
@@ -134,6 +141,7 @@ impl AnonymousConnections {
         self.last_number
     }
 
+    /// Removes a connection from the table and stops its timer, without closing it.
     fn remove(&mut self, origin: IpAddr, number: u64) -> Option<TcpMonitor> {
         let connections = self.by_origin.get_mut(&origin)?;
         let removed = connections.remove(&number)?;
@@ -158,12 +166,12 @@ impl AnonymousConnections {
             .max_by_key(|(_, connections)| (connections.len(), connections.keys().next().map(Reverse)));
         let Some((&busiest_origin, connections)) = busiest else { return true };
         let Some((&oldest_number, oldest)) = connections.first_key_value() else { return true };
-        let own_count = self.by_origin.get(&origin).map_or(0, BTreeMap::len);
-        // An origin with more than its fair share is evicted without delay.
-        let is_unfair = connections.len() > own_count + 1;
-        let last_progress =
-            self.last_authentication.map_or(oldest.accepted, |last| last.max(oldest.accepted));
-        if !is_unfair && now < last_progress + EVICTION_DELAY {
+        let newcomer_count = self.by_origin.get(&origin).map_or(0, BTreeMap::len);
+        // The busiest origin gets no grace period if it has more connections than the newcomer's origin
+        // would have with the new one.
+        let exceeds_fair_share = connections.len() > newcomer_count + 1;
+        let grace_start = self.last_authentication.map_or(oldest.accepted, |last| last.max(oldest.accepted));
+        if !exceeds_fair_share && now < grace_start + EVICTION_DELAY {
             return false;
         }
         debug!(address = %busiest_origin, "closing an anonymous connection, because there are too many");
@@ -218,6 +226,8 @@ impl AcceptedStream {
 
     /// Registers the socket with the current Tokio runtime, instead of the runtime that has accepted it.
     pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        // `from_std` registers a duplicate of the descriptor with the current runtime. The assignment below
+        // closes the original.
         let copy = TcpStream::from_std(self.tcp.as_fd().try_clone_to_owned()?.into())?;
         self.monitor.reattach(&copy);
         self.tcp = copy;

@@ -18,7 +18,8 @@ use crate::dial::{DialError, DialTarget, connect_with};
 use crate::keys::{KeyAndRequest, KeyError};
 use crate::tls::{TlsError, build_pinned_config};
 
-/// Time after which the next controller is tried too. A machine that is down does not respond at all.
+/// Time after which the next controller is tried in parallel. A machine that is down does not respond at all,
+/// so waiting for its error would take the whole connect timeout.
 const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Delay before a call is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -48,20 +49,21 @@ pub struct LoginClient {
 }
 
 impl LoginClient {
-    /// Returns the providers with which people and jobs can log in.
+    /// Returns the OpenID Connect providers with which people and CI jobs can log in.
     pub async fn list_providers(&self) -> Result<Vec<PublicProvider>, LoginError> {
-        let call = |mut api: IdentityApiClient<Channel>| async move {
+        let send = |mut api: IdentityApiClient<Channel>| async move {
             api.list_providers(ListProvidersRequest {}).await
         };
-        Ok(self.call(call).await?.providers)
+        Ok(self.call_with_retries(send).await?.providers)
     }
 
-    /// Creates a key, and gets a certificate for it. All attempts have the same key, so that a repeated one
-    /// does not count as the second use of a code.
+    /// Creates a key, and exchanges `proof` for a certificate of that key. All retries send the same key, so
+    /// that the controllers do not count a retry as the second use of a one-time code.
     pub async fn authenticate(&self, proof: Proof) -> Result<LoggedIn, LoginError> {
         let key = KeyAndRequest::generate()?;
         let request = &AuthenticateRequest { csr_pem: key.csr_pem, proof: Some(proof) };
-        let response = self.call(|mut api| async move { api.authenticate(request.clone()).await }).await?;
+        let response =
+            self.call_with_retries(|mut api| async move { api.authenticate(request.clone()).await }).await?;
         Ok(LoggedIn {
             credentials: Credentials::from_pem(&response.ca_pem, &response.cert_pem, &key.key_pem)?,
             account: response.account,
@@ -71,8 +73,12 @@ impl LoginClient {
         })
     }
 
-    /// Makes a call, and retries it until the timeout while no controller is available.
-    async fn call<T, F>(&self, call: impl Fn(IdentityApiClient<Channel>) -> F) -> Result<T, LoginError>
+    /// Connects to a controller and calls `send` with the connection. Retries until the timeout for as long
+    /// as the error is `LoginError::Unavailable`.
+    async fn call_with_retries<T, F>(
+        &self,
+        send: impl Fn(IdentityApiClient<Channel>) -> F,
+    ) -> Result<T, LoginError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -82,22 +88,26 @@ impl LoginClient {
             LoginError::Unavailable(format!("no controller responded within {:?}", self.timeout));
         loop {
             let attempt = async {
-                Ok(call(IdentityApiClient::new(self.connect(&addresses).await?)).await?.into_inner())
+                let channel = self.connect(&addresses).await?;
+                let response = send(IdentityApiClient::new(channel)).await?;
+                Ok(response.into_inner())
             };
             match timeout_at(deadline, attempt).await {
-                Err(_) => return Err(last_error),
+                Err(_elapsed) => return Err(last_error),
                 Ok(Err(error @ LoginError::Unavailable(_))) => last_error = error,
                 Ok(result) => return result,
             }
             // The next attempt starts with another controller, because this controller may accept connections
             // while it is partitioned from the others.
-            let step = addresses.len().min(1);
-            addresses.rotate_left(step);
+            if !addresses.is_empty() {
+                addresses.rotate_left(1);
+            }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Connects to the first controller that responds.
+    /// Connects to the first controller that responds. The attempts run concurrently, and each starts
+    /// `NEXT_ATTEMPT_DELAY` after the previous one.
     async fn connect(&self, addresses: &[String]) -> Result<Channel, LoginError> {
         let config = build_pinned_config(self.cluster.ca_hash)?;
         let mut attempts = JoinSet::new();
@@ -120,6 +130,8 @@ impl LoginClient {
     }
 }
 
+/// Combines the errors of all connection attempts. If any controller was unreachable, a retry may succeed, so
+/// the result is `Unavailable`. Otherwise it is `Refused`.
 fn combine_errors(errors: &[DialError]) -> LoginError {
     let describe = |error: &DialError| match error {
         DialError::OtherCluster { address } => format!(

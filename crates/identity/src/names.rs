@@ -24,6 +24,7 @@ impl SubjectName {
         if let Ok(socket) = address.parse::<std::net::SocketAddr>() {
             return Ok(Self::Ip(socket.ip()));
         }
+        // If the part before the last colon has further colons, the text is an IPv6 address without a port.
         match address.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') && port.parse::<u16>().is_ok() => host.parse(),
             _ => address.parse(),
@@ -43,9 +44,10 @@ impl FromStr for SubjectName {
         if rustls_pki_types::DnsName::try_from(name.as_str()).is_err() {
             return Err(malformed());
         }
-        let reserved =
+        // `wharf.internal` and `a.wharf.internal` are reserved, but `mywharf.internal` is not.
+        let is_reserved =
             name.strip_suffix(RESERVED_DOMAIN).is_some_and(|head| head.is_empty() || head.ends_with('.'));
-        if reserved { Err(SubjectNameError::Reserved { name }) } else { Ok(Self::Dns(name)) }
+        if is_reserved { Err(SubjectNameError::Reserved { name }) } else { Ok(Self::Dns(name)) }
     }
 }
 

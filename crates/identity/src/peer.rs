@@ -12,17 +12,19 @@ use crate::listener::{AcceptedStream, Admission};
 use crate::role::{Identity, Role};
 use crate::tcp::TcpMonitor;
 
-/// Lifetime of an identity within a process, which needs no renewal.
+/// Validity of the identity of a caller within this process. It is 100 years, so it never needs a renewal.
 const LOCAL_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Other side of a connection. tonic adds it to the extensions of each request.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// Shared, because each request of a connection gets a copy.
+    /// Content of the client certificate, if there is one. It is in an `Arc` because each request of a
+    /// connection gets a copy of the peer.
     leaf: Option<Arc<Leaf>>,
     remote_addr: SocketAddr,
     connection: TcpMonitor,
-    /// `None` for a peer within this process.
+    /// Handle to the listener's entry for this connection, with which it is marked as authenticated. `None`
+    /// for a caller within this process.
     admission: Option<Admission>,
 }
 
@@ -36,7 +38,8 @@ impl Peer {
         }
     }
 
-    /// Returns a peer within this process, which needs no certificate.
+    /// Returns a peer for a caller within this process. It has no connection and no real certificate, and is
+    /// treated as if it had presented a certificate with this identity.
     pub fn local(identity: Identity) -> Self {
         let now = SystemTime::now();
         let leaf = Leaf { identity, names: Vec::new(), not_before: now, not_after: now + LOCAL_LIFETIME };
@@ -71,7 +74,7 @@ impl Peer {
         self.leaf.as_deref()
     }
 
-    /// Returns the monitor of the connection.
+    /// Returns a handle that reads the kernel's state of the TCP connection.
     pub fn connection(&self) -> &TcpMonitor {
         &self.connection
     }

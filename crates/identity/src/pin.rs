@@ -1,5 +1,5 @@
-//! Verification of controllers by a joining member. It has no certificates yet, and only knows the hash of
-//! the cluster's CA certificate, which its join token contains.
+//! Verifies the certificate of a controller for a client that is joining or logging in. Such a client has no
+//! CA certificate yet. It only knows the hash of that certificate (the "pin"), from a token or a cluster URL.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl ServerTrust for PinnedVerifier {
             .iter()
             .find(|certificate| CaHash::of_der(certificate) == self.0)
             .ok_or_else(|| to_tls_error(PinError::OtherCluster))?;
-        verify_server(std::slice::from_ref(ca), (end_entity, intermediates), server_name, now)?;
+        verify_server(std::slice::from_ref(ca), end_entity, intermediates, server_name, now)?;
         match Leaf::from_der(end_entity) {
             Ok(leaf) if leaf.identity.role == Role::Controller => Ok(()),
             _ => Err(to_tls_error(PinError::NotAController)),
@@ -37,6 +37,7 @@ impl ServerTrust for PinnedVerifier {
     }
 }
 
+/// Wraps the error so that it can pass through rustls. `find_pin_error` unwraps it.
 fn to_tls_error(error: PinError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }

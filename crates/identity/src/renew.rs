@@ -5,6 +5,10 @@
 //!   rotation of the cluster's CA begins or ends.
 //! * `keep_confirming` reports to the cluster that the member has stored a certificate of the new CA. The
 //!   rotation waits for these confirmations before it drops the old CA.
+//!
+//! The member's current credentials are in a `CredentialsCell`, which all its connections share. If a
+//! controller presents other CAs in a TLS handshake than the credentials contain, the handshake marks the
+//! cell as "outdated". That is how agents and registries learn of a rotation.
 
 use std::time::{Duration, SystemTime};
 
@@ -52,11 +56,12 @@ pub(crate) fn choose_renewal_time(credentials: &Credentials) -> SystemTime {
 /// to 1 h).
 fn calculate_retry_delay(lifetime: Duration, failures: u32) -> Duration {
     let shortest = Duration::from_secs(1);
-    let first = (lifetime / 1000).clamp(shortest, Duration::from_secs(60));
-    let last = (lifetime / 20).clamp(shortest, Duration::from_secs(3600));
-    // After 16 doublings, the delay is above every limit.
-    let delays = ExponentialBuilder::new().with_min_delay(first).with_max_delay(last);
-    delays.with_max_times(failures.min(17) as usize).build().last().unwrap_or(first)
+    let first_delay = (lifetime / 1000).clamp(shortest, Duration::from_secs(60));
+    let max_delay = (lifetime / 20).clamp(shortest, Duration::from_secs(3600));
+    let delays = ExponentialBuilder::new().with_min_delay(first_delay).with_max_delay(max_delay);
+    // The iterator yields one delay for each failure, so its last item is the current delay. The 17th item
+    // (16 doublings) has always reached `max_delay`, so no more are generated.
+    delays.with_max_times(failures.min(17) as usize).build().last().unwrap_or(first_delay)
 }
 
 /// Renews the certificate in the cell and in the directory whenever necessary, until the task is aborted.
@@ -66,6 +71,7 @@ pub fn spawn_renewal(cell: CredentialsCell, directory: IdentityDirectory, dialer
     })
 }
 
+/// Renews the certificate whenever it is due or a CA rotation requires it. Never returns.
 async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, dialer: &Dialer) {
     let mut failures = 0;
     let mut replacements = cell.subscribe();
@@ -74,6 +80,7 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
         tokio::select! {
             () = sleep_until(choose_renewal_time(&current)) => {}
             () = wait_for_rotation(cell, dialer) => {}
+            // Other code has replaced the credentials, so the time of renewal is calculated again.
             _ = replacements.changed() => continue,
         }
         match renew_through(dialer, &current).await {
@@ -91,9 +98,12 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
                 failures += 1;
                 let until = format_time(current.not_after());
                 warn!(identity = %current.identity(), %error, until, failures, "cannot renew the certificate; retrying");
-                let delay = calculate_retry_delay(current.lifetime(), failures);
-                tokio::time::sleep(if cell.is_outdated() { delay.min(ROTATION_INTERVAL) } else { delay })
-                    .await;
+                let mut delay = calculate_retry_delay(current.lifetime(), failures);
+                if cell.is_outdated() {
+                    // A CA rotation may be waiting for this member, so it retries soon.
+                    delay = delay.min(ROTATION_INTERVAL);
+                }
+                tokio::time::sleep(delay).await;
             }
         }
     }
@@ -103,7 +113,8 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
 async fn wait_for_rotation(cell: &CredentialsCell, dialer: &Dialer) {
     let role = cell.get().identity().role;
     match role {
-        // A controller reads the authorities in its own state.
+        // A controller sees a rotation in the replicated state, and reacts in controller/src/access/renew.rs.
+        // So this function never returns for it.
         Role::Controller => std::future::pending().await,
         // A registry has no permanent connection whose next handshake would reveal the rotation, so it polls.
         Role::Registry => {
@@ -122,7 +133,8 @@ async fn wait_for_rotation(cell: &CredentialsCell, dialer: &Dialer) {
     }
 }
 
-/// Tells the cluster whenever this member is ready for the end of a rotation.
+/// Sends a confirmation whenever the member holds a certificate that both the old and the new CA of a
+/// rotation have signed. Never returns.
 async fn keep_confirming(cell: &CredentialsCell, directory: &IdentityDirectory, dialer: &Dialer) {
     let mut replacements = cell.subscribe();
     loop {
@@ -139,12 +151,14 @@ async fn keep_confirming(cell: &CredentialsCell, directory: &IdentityDirectory, 
     }
 }
 
+/// Saves the credentials unless the directory has a certificate of the same CAs, and then confirms them.
 async fn save_and_confirm(
     current: &Credentials,
     directory: &IdentityDirectory,
     dialer: &Dialer,
 ) -> Result<(), RenewError> {
-    // The member is only ready if it still has the new certificate after a restart.
+    // `keep_renewing` uses a certificate even if saving it has failed. The member must still have the new
+    // certificate after a restart, so it may only confirm once the certificate is on disk.
     if !directory.load()?.is_some_and(|stored| stored.is_issued_by(current.ca_hashes())) {
         directory.save(current)?;
     }
@@ -198,6 +212,7 @@ pub async fn renew(current: &Credentials, channel: Channel) -> Result<Credential
     Ok(renewed)
 }
 
+/// Sleeps until the system clock shows `due`.
 async fn sleep_until(due: SystemTime) {
     while let Ok(remaining) = due.duration_since(SystemTime::now()) {
         if remaining.is_zero() {

@@ -10,7 +10,7 @@ use crate::vault::{VaultError, VaultKey};
 const PASSWORD_CONTEXT: &str = "backup/password";
 const STATE_CONTEXT: &str = "backup/state";
 
-/// Key that is derived from the password of the cluster's repository.
+/// Master key of the backup storage. `wharf` derives it from the password that an admin has chosen.
 #[derive(Clone, Debug)]
 pub struct RepositoryKey(VaultKey);
 

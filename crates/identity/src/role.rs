@@ -40,8 +40,8 @@ impl Role {
         }
     }
 
-    /// Returns the fixed name in the certificates of all servers with this role. Other roles run no servers,
-    /// and get certificates only for clients.
+    /// Returns the fixed DNS name in the certificates of all servers with this role. Returns `None` for roles
+    /// whose certificates are valid for client authentication only.
     pub fn server_name(self) -> Option<&'static str> {
         match self {
             Self::Controller => Some("controller.wharf.internal"),
@@ -90,14 +90,15 @@ impl FromStr for Role {
     }
 }
 
-/// Identity of a certificate's holder, stored as the subject's O, OU and CN.
+/// Identity of a certificate's holder. The X.509 subject stores the cluster as organisation (O), the role as
+/// organisational unit (OU), and the id as common name (CN).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// Cluster id.
     pub cluster: String,
     /// Role of the holder.
     pub role: Role,
-    /// Id of the node, controller, registry or admin; unique within its role.
+    /// Id of the node, controller, registry, admin or account; unique within its role.
     pub id: String,
 }
 
@@ -116,7 +117,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Returns the id if it consists of 1 to 64 letters, digits, dots, dashes or underscores.
+/// Returns the id if it consists of 1 to 64 letters, digits, dots, dashes or underscores. `of` names the kind
+/// of id in the error, such as `cluster`.
 pub(crate) fn check_id(of: &'static str, id: &str) -> Result<String, IdentityError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if id.is_empty() || id.len() > MAX_ID_LENGTH || !id.chars().all(allowed) {

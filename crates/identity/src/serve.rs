@@ -25,12 +25,13 @@ use crate::throttle::Throttle;
 
 /// Timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of connections that wait for a slow server. Further ones wait in the tasks of their handshakes.
+/// Number of established connections that can be queued until the server takes them. If the queue is full,
+/// further connections wait in the Tokio tasks that performed their handshakes.
 const QUEUE_CAPACITY: usize = 64;
 /// Largest number of simultaneous calls on a connection without a client certificate.
 const MAX_ANONYMOUS_STREAMS: u32 = 2;
-/// Number of bytes that such a connection can send before the server reads them. HTTP/2 starts with this
-/// window.
+/// Number of bytes that a client without a certificate can send before the server reads them. It is the
+/// initial flow-control window of HTTP/2.
 const ANONYMOUS_WINDOW: u32 = 65_535;
 
 /// Accepted connections of a listener, after their handshakes.
@@ -39,8 +40,8 @@ pub struct TlsIncoming {
 }
 
 impl TlsIncoming {
-    /// Returns the connections that `is_selected` accepts, and the others. Accepting ends when either is
-    /// dropped.
+    /// Splits the connections into two streams: those for which `is_selected` returns true, and the others.
+    /// Accepting ends when either stream is dropped.
     pub fn split(mut self, is_selected: fn(&ServerStream) -> bool) -> (Self, Self) {
         let (to_selected, selected) = mpsc::channel(QUEUE_CAPACITY);
         let (to_others, others) = mpsc::channel(QUEUE_CAPACITY);
@@ -78,7 +79,8 @@ pub fn tls_incoming(listener: TcpListener, config: Arc<ServerConfig>) -> TlsInco
 }
 
 /// Accepts connections like [`tls_incoming`]. `cell` contains the credentials of a server that is a member of
-/// a cluster. Its connections then react to rotations of the CA, see [`ServerStream`].
+/// a cluster. With it, a connection is closed when a CA rotation requires a new handshake, see
+/// [`ServerStream`].
 pub fn tls_incoming_of_member(
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -153,11 +155,12 @@ async fn perform_handshake(
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
             match find_cause::<rustls::Error>(&error) {
-                // The throttle limits the number of warnings for each client address.
+                // `count_failure` returns false after too many failures from one address, which limits the
+                // number of warnings.
                 Some(tls) if warnings.count_failure(remote.ip()) => {
                     warn!(%remote, reason = describe_tls_error(tls), "rejected a TLS connection");
                 }
-                // Port scans and probes of load balancers cause this too.
+                // Port scans and probes of load balancers also end here, so this is no warning.
                 _ => debug!(%remote, %error, "connection lost in its TLS handshake"),
             }
             return None;

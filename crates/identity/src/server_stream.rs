@@ -37,13 +37,15 @@ pub struct ServerStream {
     peer: Peer,
     /// Timer that ends the connection when the client certificate expires. None without a client certificate.
     expiry: Option<Pin<Box<Sleep>>>,
-    /// Task that finishes when a rotation ends the connection. Polling it is cheaper than polling a channel.
+    /// Tokio task that finishes when a CA rotation requires the connection to end. `poll_read` polls it on
+    /// every read, which is cheaper than polling the channel of the credentials.
     rotation: Option<AbortOnDropHandle<()>>,
 }
 
 impl ServerStream {
     pub(crate) fn new(inner: TlsStream<AcceptedStream>, now: SystemTime) -> Result<Self, CertificateError> {
-        let leaf = match inner.get_ref().1.peer_certificates() {
+        let (tcp, tls_session) = inner.get_ref();
+        let leaf = match tls_session.peer_certificates() {
             Some([first, ..]) => Some(Leaf::from_der(first)?),
             _ => None,
         };
@@ -52,7 +54,8 @@ impl ServerStream {
                 leaf.not_after.duration_since(now).unwrap_or_default().min(MAX_CONNECTION_LIFETIME);
             Box::pin(sleep_until(Instant::now() + remaining))
         });
-        let peer = Peer::new(leaf, inner.get_ref().0);
+        let peer = Peer::new(leaf, tcp);
+        // The listener closes anonymous connections after a while. A client with a certificate is exempt.
         if peer.leaf().is_some() {
             peer.mark_authenticated();
         }
@@ -66,17 +69,20 @@ impl ServerStream {
         own: Arc<Credentials>,
         mut replacements: watch::Receiver<Arc<Credentials>>,
     ) {
+        // A client without a certificate does not depend on any CA, so its connection stays open.
         let Some(client) = self.peer.identity() else { return };
         let is_agent_at_controller = client.role == Role::Agent && own.identity().role == Role::Controller;
         let rotation = tokio::spawn(async move {
-            let mut trusted = own.ca_hashes().to_vec();
-            let ends_connection = |next: &Arc<Credentials>| {
-                let previous = std::mem::replace(&mut trusted, next.ca_hashes().to_vec());
-                let was_ca_removed = previous.iter().any(|hash| !next.trusts(*hash));
-                was_ca_removed || (is_agent_at_controller && previous != trusted)
+            let mut latest_cas = own.ca_hashes().to_vec();
+            // Called with each version of the credentials. It compares their CAs with those of the last call.
+            let ends_connection = |credentials: &Arc<Credentials>| {
+                let previous_cas = std::mem::replace(&mut latest_cas, credentials.ca_hashes().to_vec());
+                let was_ca_removed = previous_cas.iter().any(|hash| !credentials.trusts(*hash));
+                was_ca_removed || (is_agent_at_controller && previous_cas != latest_cas)
             };
             if replacements.wait_for(ends_connection).await.is_err() {
-                // The credentials cannot change any more.
+                // The sender is gone, so the credentials cannot change any more. Returning would close the
+                // connection, so the task waits forever.
                 std::future::pending::<()>().await;
             }
         });
@@ -106,7 +112,9 @@ impl ServerStream {
 
     /// Registers the socket with the current Tokio runtime, instead of the runtime that has accepted it.
     pub fn move_to_current_runtime(mut self) -> io::Result<Self> {
-        self.inner.get_mut().0.move_to_current_runtime().map(|()| self)
+        let (tcp, _) = self.inner.get_mut();
+        tcp.move_to_current_runtime()?;
+        Ok(self)
     }
 }
 
@@ -124,14 +132,15 @@ impl AsyncRead for ServerStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Writes need no such check, because servers also read while they send a response.
+        // A read fails once the connection has to end. Writes need no such checks, because servers also read
+        // while they send a response.
         if let Some(expiry) = &mut self.expiry
             && expiry.as_mut().poll(cx).is_ready()
         {
             let reason = "the certificate that the connection was opened with has expired";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason)));
         }
-        // A finished task must not be polled again.
+        // Polling a task again after it has returned its result panics, so `is_finished` is checked first.
         if let Some(rotation) = &mut self.rotation
             && (rotation.is_finished() || Pin::new(rotation).poll(cx).is_ready())
         {

@@ -2,12 +2,12 @@
 //! `joining.pem`, which contains the key and the request.
 //!
 //! A renewal replaces the certificate and the key, which are separate files. It first writes the new key to
-//! another file, then the certificate, and then renames the key. After a crash at any point, one of the two
-//! keys matches the certificate.
+//! `next-key.pem`, then replaces the certificate, and then renames `next-key.pem` to `key.pem`.
+//! After a crash at any point, one of the two keys matches the certificate.
 //!
 //! `former-authorities` lists the hashes of the CAs that rotations have replaced, one per line. A member
-//! keeps its original join token in its configuration, and this list shows that the token belongs to the same
-//! cluster.
+//! keeps its original join token in its configuration, and that token contains the hash of the CA of that
+//! time. The list lets the member recognise that the token still belongs to its own cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ const NEXT_KEY_FILE: &str = "next-key.pem";
 const JOIN_FILE: &str = "joining.pem";
 const FORMER_AUTHORITIES_FILE: &str = "former-authorities";
 
-/// Held while credentials are saved. A controller can renew its certificate for two reasons at once.
+/// Held while credentials are saved, so that two saves do not mix their files. A controller saves from two
+/// places: the regular renewal, and when it signs a new certificate for itself.
 static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// Identity directory.
@@ -45,14 +46,14 @@ impl IdentityDirectory {
         &self.path
     }
 
-    /// Loads the identity. Returns `None` if none was completely saved.
+    /// Loads the identity, and completes an interrupted save. Returns `None` if none was completely saved.
     pub fn load(&self) -> Result<Option<Credentials>, StoreError> {
         let (Some(ca), Some(cert)) = (self.read(CA_FILE)?, self.read(CERTIFICATE_FILE)?) else {
             return Ok(None);
         };
         // If the new key matches the certificate, a renewal was interrupted before its last step.
-        if let Some(next) = self.read(NEXT_KEY_FILE)?
-            && let Ok(credentials) = Credentials::from_pem(&ca, &cert, &next)
+        if let Some(next_key) = self.read(NEXT_KEY_FILE)?
+            && let Ok(credentials) = Credentials::from_pem(&ca, &cert, &next_key)
         {
             self.promote_key()?;
             return Ok(Some(credentials));
@@ -81,13 +82,14 @@ impl IdentityDirectory {
         Ok(stored.trusts(authority) || former.contains(&authority.to_string()))
     }
 
-    /// Records the stored CAs that `next` no longer trusts. If `next` trusts none of the stored CAs, it does
-    /// not result from a rotation, and nothing is recorded.
-    fn record_former_authorities(&self, next: &Credentials) -> Result<(), StoreError> {
+    /// Appends the stored CAs that the `replacement` credentials no longer trust to `former-authorities`. A
+    /// rotation always keeps one CA. So if the replacement trusts none of the stored CAs, it does not result
+    /// from a rotation, and nothing is recorded.
+    fn record_former_authorities(&self, replacement: &Credentials) -> Result<(), StoreError> {
         // A file that is missing or damaged names no authority.
         let stored = self.read(CA_FILE)?.and_then(|pem| parse_all_pem(&pem).ok()).unwrap_or_default();
         let (kept, dropped): (Vec<_>, Vec<_>) =
-            stored.iter().map(|der| CaHash::of_der(der)).partition(|hash| next.trusts(*hash));
+            stored.iter().map(|der| CaHash::of_der(der)).partition(|hash| replacement.trusts(*hash));
         if kept.is_empty() || dropped.is_empty() {
             return Ok(());
         }
@@ -114,7 +116,7 @@ impl IdentityDirectory {
         let _ = std::fs::remove_file(self.path.join(JOIN_FILE));
     }
 
-    /// Replaces the key with the new one that was saved before.
+    /// Renames `next-key.pem` to `key.pem`.
     fn promote_key(&self) -> Result<(), StoreError> {
         let to = self.path.join(KEY_FILE);
         rename(&self.path.join(NEXT_KEY_FILE), &to).map_err(|source| StoreError::Write { path: to, source })

@@ -20,7 +20,7 @@ use crate::listener::find_origin;
 const PERMITS: usize = 16;
 /// Time for which a failed attempt keeps its permit.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// Smallest number of known addresses at which the idle ones are forgotten.
+/// Smallest size of the map of addresses at which idle addresses are removed from it.
 const MIN_CLEANUP_SIZE: usize = 64;
 
 /// Permits of all addresses for one kind of work.
@@ -39,7 +39,7 @@ struct Addresses {
 impl Throttle {
     /// Waits until an address may make an attempt.
     pub async fn acquire(&self, address: IpAddr) -> AttemptPermit {
-        // The semaphore is never closed.
+        // Acquiring fails only if the semaphore is closed, which never happens.
         AttemptPermit(self.find_semaphore(address).acquire_owned().await.ok())
     }
 
@@ -50,11 +50,15 @@ impl Throttle {
 
     /// Records a failed attempt. Returns false if the address has exceeded its rate of failures.
     pub fn count_failure(&self, address: IpAddr) -> bool {
+        // The permit is dropped at once. That counts as a failure, so it stays taken for `FAILURE_DELAY`.
         self.try_acquire(address).is_some()
     }
 
+    /// Returns the semaphore of an address, and creates it if needed. IPv6 addresses of the same /64 share
+    /// one, see `find_origin`.
     fn find_semaphore(&self, address: IpAddr) -> Arc<Semaphore> {
         let mut addresses = self.0.lock();
+        // Idle addresses are removed whenever the map has doubled, which keeps the average cost constant.
         if addresses.permits.len() >= addresses.cleanup_size {
             addresses.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
             addresses.cleanup_size = MIN_CLEANUP_SIZE.max(2 * addresses.permits.len());
@@ -74,8 +78,9 @@ impl Throttle {
 pub struct AttemptPermit(Option<OwnedSemaphorePermit>);
 
 impl AttemptPermit {
-    /// Returns the permit of a client that has authenticated.
+    /// Gives the permit back at once, because the client has authenticated.
     pub fn mark_successful(mut self) {
+        // This drops the semaphore's permit here, so `Drop` has nothing to delay.
         self.0 = None;
     }
 }

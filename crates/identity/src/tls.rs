@@ -14,13 +14,14 @@ use crate::pin::PinnedVerifier;
 use crate::token::CaHash;
 use crate::trust::{ServerVerifier, client_verifier};
 
-/// Name of HTTP/2 in the handshake of a connection for Raft messages. Older controllers choose `h2` instead.
+/// ALPN name with which a controller marks an HTTP/2 connection as one for Raft messages. A controller that
+/// does not know this name chooses `h2` instead.
 pub(crate) const RAFT_PROTOCOL: &[u8] = b"wharf-raft-h2";
 
-/// Protocols that a server supports inside TLS.
+/// Protocols that a server or client offers inside TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocols {
-    /// HTTP/1.1 only, for connections that become streams.
+    /// HTTP/1.1 only, such as for Docker's API, which upgrades connections to raw byte streams.
     Http1,
     /// HTTP/2 only, for gRPC.
     Http2,
@@ -61,7 +62,7 @@ pub fn client_config(cell: &CredentialsCell) -> Result<Arc<ClientConfig>, TlsErr
     build_client_config(cell, Protocols::Http2)
 }
 
-/// Returns the settings of such a client that offers these protocols.
+/// Returns the settings of [`client_config`], but offers these protocols.
 pub(crate) fn build_client_config(
     cell: &CredentialsCell,
     protocols: Protocols,
@@ -71,7 +72,8 @@ pub(crate) fn build_client_config(
     Ok(Arc::new(config))
 }
 
-/// Returns the settings of a client that uses the credentials in the cell, and names no protocol.
+/// Returns the settings of a client that presents the credentials in the cell, and verifies servers with
+/// `trust`. It offers no ALPN protocol.
 pub(crate) fn build_member_config(
     cell: &CredentialsCell,
     trust: impl ServerTrust,

@@ -1,8 +1,8 @@
 //! Join tokens. A token allows a machine to join a cluster in one role, and identifies the cluster.
 //!
-//! The format is `wharf-<role>-<SHA-256 of the CA
-//! certificate>-<secret>-<checksum>`, with the last three parts in hexadecimal. `sha256sum` prints the same
-//! hash for the certificate in DER form. The checksum detects a token that was not copied completely.
+//! The format is `wharf-<role>-<CA hash>-<secret>-<checksum>`, with the last three parts in hexadecimal. The
+//! CA hash is what `sha256sum` prints for the CA certificate in DER form. The checksum detects a token that
+//! was not copied completely.
 
 use std::fmt;
 use std::str::FromStr;
@@ -89,6 +89,7 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
+    /// Returns the first bytes of the SHA-256 hash of the role, the CA hash and the secret.
     fn checksum(&self) -> [u8; CHECKSUM_LENGTH] {
         let mut content = self.role.as_str().as_bytes().to_vec();
         content.extend_from_slice(&self.ca_hash.0);
@@ -130,6 +131,7 @@ impl FromStr for JoinToken {
     }
 }
 
+/// Decodes hexadecimal text of exactly `N` bytes.
 fn decode<const N: usize>(text: &str) -> Result<[u8; N], TokenError> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).map_err(|_| TokenError::Damaged)?;

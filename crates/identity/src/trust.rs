@@ -24,18 +24,22 @@ use crate::certificate::{Leaf, parse_certificate};
 use crate::credentials::CredentialsCell;
 use crate::token::CaHash;
 
-/// Returns the twin of `first`: the next certificate in the chain (`others`), if it has the same key and
-/// content. Servers read the peer's identity from `first`, and the handshake proves only the possession of
-/// that key. So a valid certificate with any difference must not count as a proof for `first`.
+/// Returns the twin of `first`, if there is one. `first` is the first certificate that a peer has sent, and
+/// `others` are the rest. The twin is `others[0]`, but only if it has the same key and content as `first`.
+///
+/// The comparison is essential: servers read the peer's identity from `first`, and the handshake proves only
+/// that the peer has the key of `first`. Without it, a peer could send a forged `first`, followed by any
+/// valid certificate.
 pub(crate) fn find_twin<'a, 'der>(
     first: &CertificateDer<'_>,
     others: &'a [CertificateDer<'der>],
 ) -> Option<&'a CertificateDer<'der>> {
-    let read = |der: &[u8]| {
+    let read_content_and_key = |der: &[u8]| {
         Some((Leaf::from_der(der).ok()?, parse_certificate(der).ok()?.public_key().raw.to_vec()))
     };
-    let content = read(first)?;
-    others.first().filter(|other| read(other).as_ref() == Some(&content))
+    let expected = read_content_and_key(first)?;
+    let candidate = others.first()?;
+    (read_content_and_key(candidate)? == expected).then_some(candidate)
 }
 
 /// Runs `verify` for the first certificate, and for its twin if that fails.
@@ -44,7 +48,11 @@ fn verify_either(
     others: &[CertificateDer<'_>],
     verify: impl Fn(&CertificateDer<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    verify(first).or_else(|error| find_twin(first, others).map_or(Err(error), verify))
+    let Err(error) = verify(first) else { return Ok(()) };
+    match find_twin(first, others) {
+        Some(twin) => verify(twin),
+        None => Err(error),
+    }
 }
 
 fn build_root_store(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
@@ -56,7 +64,8 @@ fn build_root_store(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore,
 /// Checks that one of the authorities has signed a server's certificate for this name.
 pub(crate) fn verify_server(
     authorities: &[CertificateDer<'_>],
-    (first, others): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+    first: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
     name: &ServerName<'_>,
     now: UnixTime,
 ) -> Result<(), Error> {
@@ -70,8 +79,9 @@ pub(crate) fn verify_server(
     })
 }
 
-/// Verifies servers with the current CAs of a cell. It also reports the server's CAs to the cell, which
-/// thereby notices a rotation.
+/// Verifies servers with the current CAs of a cell, which holds this member's credentials. It also reports
+/// the CAs that the server has sent to the cell. If they differ from the cell's, the member renews its
+/// certificate.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier(pub(crate) CredentialsCell);
 
@@ -83,7 +93,7 @@ impl ServerTrust for ServerVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        verify_server(self.0.get().authorities(), (first, others), name, now)?;
+        verify_server(self.0.get().authorities(), first, others, name, now)?;
         // These CA certificates are not verified, which is safe because a difference only triggers a renewal.
         let presented_cas = others.iter().filter(|der| parse_certificate(der).is_ok_and(|x509| x509.is_ca()));
         self.0.compare_authorities(&presented_cas.map(|der| CaHash::of_der(der)).collect::<Vec<_>>());
@@ -95,7 +105,7 @@ impl ServerTrust for ServerVerifier {
 /// of the cell's current authorities.
 pub fn client_verifier(cell: &CredentialsCell) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     Ok(Arc::new(ClientVerifier {
-        // All authorities of a cluster have the same name.
+        // All CAs of a cluster have the same subject name, so the first one is enough, also after a rotation.
         names: build_root_store(&cell.get().authorities()[..1])?.subjects(),
         cell: cell.clone(),
         cached: Mutex::default(),
@@ -103,28 +113,39 @@ pub fn client_verifier(cell: &CredentialsCell) -> Result<Arc<dyn ClientCertVerif
     }))
 }
 
+/// Verifies client certificates with the CAs that the cell contains at the time of the handshake.
 #[derive(Debug)]
 struct ClientVerifier {
     cell: CredentialsCell,
+    /// Subject names of the accepted CAs, which the server sends to clients as a hint.
     names: Vec<DistinguishedName>,
-    cached: Mutex<Option<FixedVerifier>>,
+    cached: Mutex<Option<CachedVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Verifier for the authorities with these hashes.
-type FixedVerifier = (Vec<CaHash>, Arc<dyn ClientCertVerifier>);
+/// Verifier of rustls, which works with a fixed set of CAs.
+#[derive(Debug)]
+struct CachedVerifier {
+    /// Hashes of the CAs for which the verifier was built.
+    ca_hashes: Vec<CaHash>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
 
 impl ClientVerifier {
+    /// Returns a verifier for the current CAs of the cell. It is rebuilt only if they have changed.
     fn load_current(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let credentials = self.cell.get();
         let mut cached = self.cached.lock();
-        if let Some((_, verifier)) = cached.as_ref().filter(|(hashes, _)| hashes == credentials.ca_hashes()) {
-            return Ok(verifier.clone());
+        if let Some(entry) = cached.as_ref()
+            && entry.ca_hashes == credentials.ca_hashes()
+        {
+            return Ok(entry.verifier.clone());
         }
         let roots = Arc::new(build_root_store(credentials.authorities())?);
         let built = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build();
         let verifier = built.map_err(|error| Error::General(error.to_string()))?;
-        *cached = Some((credentials.ca_hashes().to_vec(), verifier.clone()));
+        *cached =
+            Some(CachedVerifier { ca_hashes: credentials.ca_hashes().to_vec(), verifier: verifier.clone() });
         Ok(verifier)
     }
 }

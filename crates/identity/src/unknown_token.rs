@@ -14,9 +14,14 @@ use crate::store::{IdentityDirectory, StoreError};
 use crate::tls::build_pinned_config;
 use crate::token::{CaHash, JoinToken};
 
-/// Returns whether a token cannot be used together with a stored identity: the token is of another cluster,
-/// or the identity has missed a whole rotation. If no controller at `addresses` is reachable, the result is
-/// false, because the member must keep working without controllers.
+/// Returns whether a token cannot be used together with the stored identity. The outcomes are:
+///
+/// * false if the token's CA is a current or former CA of the member's cluster
+/// * false if any controller at `addresses` passes both connection attempts
+/// * otherwise true if an attempt fails because of a certificate: the token is of another cluster, or the
+///   identity has expired or has missed a whole rotation
+/// * otherwise false, with a warning: no controller is reachable, and the member must keep working without
+///   controllers
 pub async fn is_foreign_token(
     token: &JoinToken,
     stored: &Credentials,
@@ -38,11 +43,12 @@ pub async fn is_foreign_token(
     while let Some(attempt) = attempts.join_next().await {
         match attempt {
             Ok(Ok(())) => return Ok(false),
-            // `Expired` also counts, because an expired identity would be replaced by an identity in whatever
-            // cluster the token belongs to.
+            // With an expired certificate (`Expired`), the member cannot check the token. The token then
+            // counts as foreign, or the member would join again in whatever cluster the token belongs to.
             Ok(Err(DialError::Tls { .. } | DialError::OtherCluster { .. } | DialError::Expired { .. })) => {
                 is_foreign = true;
             }
+            // Other failures, such as an unreachable controller, say nothing about the token.
             Ok(Err(_)) | Err(_) => {}
         }
     }
@@ -56,7 +62,8 @@ pub async fn is_foreign_token(
     Ok(is_foreign)
 }
 
-/// Succeeds if a controller has certificates of the member's authority and of the token's.
+/// Connects to a controller twice: with the member's credentials, and trusting only the token's CA. Both
+/// succeed if the member and the token belong to this controller's cluster.
 async fn connect_with_both(address: String, own: CredentialsCell, token_ca: CaHash) -> Result<(), DialError> {
     connect(&address, &own).await?;
     let config =

@@ -86,6 +86,7 @@ impl VaultKey {
     }
 
     fn new(secret: [u8; KEY_LENGTH]) -> Self {
+        // The id is the first 8 bytes of an HMAC with a derived key, so it reveals nothing about the secret.
         let id = hex::encode(&hmac::sign(&derive_hmac_key(&secret, b"id"), b"").as_ref()[..8]);
         VaultKey { secret, id }
     }
@@ -121,7 +122,8 @@ impl VaultKey {
             .map_err(|source| VaultError::File { path: path.to_owned(), source })
     }
 
-    /// Encrypts a value for a context.
+    /// Encrypts a value for a context. The result consists of the format byte, the nonce, the ciphertext and
+    /// the authentication tag. The context is authenticated, but not stored.
     ///
     /// # Errors
     /// If the system returns no random bytes.
@@ -151,12 +153,13 @@ impl VaultKey {
         }
         let mut body = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plain = self
+        // The plain text replaces the ciphertext in `body`, and the tag after it is cut off.
+        let plain_length = self
             .create_cipher()?
             .open_in_place(nonce, Aad::from(context.as_bytes()), &mut body)
             .map_err(|_| VaultError::Undecryptable)?
             .len();
-        body.truncate(plain);
+        body.truncate(plain_length);
         Ok(body)
     }
 
@@ -164,6 +167,7 @@ impl VaultKey {
     /// without the key.
     pub fn digest(&self, context: &str, plain: &[u8]) -> String {
         let mut content = hmac::Context::with_key(&derive_hmac_key(&self.secret, b"digest"));
+        // The length marks where the context ends, so that ("ab", "c") and ("a", "bc") get different digests.
         content.update(&(context.len() as u64).to_be_bytes());
         content.update(context.as_bytes());
         content.update(plain);
@@ -171,7 +175,8 @@ impl VaultKey {
     }
 
     fn create_cipher(&self) -> Result<LessSafeKey, VaultError> {
-        // The purpose is part of the key: with another word, existing values could not be decrypted.
+        // The word "seal" is an input of the key derivation. Changing it would make stored values
+        // undecryptable.
         let key = derive_key(&self.secret, b"seal");
         Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).map_err(|_| VaultError::NotAKey)?))
     }
@@ -182,8 +187,10 @@ fn derive_key(secret: &[u8; KEY_LENGTH], purpose: &'static [u8]) -> [u8; KEY_LEN
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"wharf vault");
     let mut key = [0; KEY_LENGTH];
     let info = [purpose];
-    let expanded = salt.extract(secret).expand(&info, hkdf::HKDF_SHA256).map(|okm| okm.fill(&mut key));
-    expanded.expect("the length of one digest").expect("the length of one digest");
+    // Both steps fail only for a wrong output length, and `KEY_LENGTH` is the length of a SHA-256 digest.
+    let pseudorandom_key = salt.extract(secret);
+    let output = pseudorandom_key.expand(&info, hkdf::HKDF_SHA256).expect("the length of one digest");
+    output.fill(&mut key).expect("the length of one digest");
     key
 }
 

@@ -1,5 +1,5 @@
-//! Archives of images, as `docker save` and OCI tools write them. Archives that are saved here can be read by
-//! both.
+//! Reads and writes tar archives of images, in the formats of `docker save` and of OCI tools (an "OCI
+//! layout"). An archive that is saved here has both formats at once.
 
 mod load;
 mod save;

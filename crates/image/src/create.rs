@@ -1,4 +1,8 @@
-//! Stores layers and images that are created on this machine.
+//! Stores layers and images that are created on this machine, instead of being pulled.
+//!
+//! A layer has three digests, as in the OCI image specification: that of its compressed blob, the *diff ID*
+//! of its uncompressed tar, and the *chain ID*, which also covers all layers below it. Unpacked layers are
+//! stored by chain ID. `Inner` holds the stores of this machine.
 
 use std::path::Path;
 
@@ -15,7 +19,8 @@ use crate::rootfs::layers::{CreatedLayer, LayerError};
 use crate::storage::content::BlobWriter;
 use crate::storage::store::ImageRecord;
 
-/// Writer of a layer. Hashes the data, compresses it, and hashes the result.
+/// Writer for the tar stream of a layer. It hashes the stream (the diff ID), compresses it, and writes it to
+/// a blob, which hashes the compressed bytes.
 pub(crate) type LayerWriter = Hashing<GzEncoder<BlobWriter>>;
 
 /// Creates a layer writer.
@@ -32,12 +37,12 @@ pub(crate) fn store_layer(
     pin: impl FnOnce([Digest; 2]),
 ) -> Result<(CreatedLayer, Digest), LayerError> {
     let (gzip, diff_id, _) = layer.finish();
-    let blob = gzip.finish().context("write to", Path::new("the content store"))?;
+    let writer = gzip.finish().context("write to", Path::new("the content store"))?;
     let chain_id = next_chain_id(below, diff_id);
     // The content is pinned before it becomes visible, because garbage collection may run at any time.
-    pin([blob.digest(), chain_id]);
-    // `None, None`: no digest and size were announced that the blob must have.
-    let (digest, size) = blob.commit(None, None)?;
+    pin([writer.digest(), chain_id]);
+    // There is no expected digest or size to verify.
+    let (digest, size) = writer.commit(None, None)?;
     let blob = Descriptor::new(media_type::OCI_LAYER_GZIP, digest, size);
     Ok((CreatedLayer { blob, diff_id }, chain_id))
 }
@@ -63,6 +68,7 @@ pub(crate) fn store_image_documents(
     inner.content.insert_as(&manifest_digest, &manifest_bytes)?;
     let descriptor = Descriptor::new(media_type::OCI_MANIFEST, manifest_digest, manifest_bytes.len() as u64);
     let record = ImageRecord::new(name, descriptor, manifest, config);
+    // `snapshots` is the store of unpacked layers. The image is unpacked if that store has all its layers.
     let unpacked = inner
         .snapshots
         .as_ref()

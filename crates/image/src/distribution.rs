@@ -1,5 +1,5 @@
-//! Moves images between this machine and registries, and between registries. [`crate::registry`] is their
-//! client.
+//! Moves images between this machine and registries, between nodes, and between registries. The HTTP requests
+//! to registries are in [`crate::registry`].
 
 pub mod docker_config;
 pub(crate) mod missing_blobs;

@@ -1,4 +1,5 @@
-//! Documents, archives and names of images. These modules know no store and no registry.
+//! Data formats of images: manifests, configurations, tar archives, digests and names. These modules depend
+//! on neither the local stores nor registries.
 
 pub(crate) mod archive;
 pub(crate) mod compression;

@@ -12,7 +12,7 @@ const MAX_LENGTH: usize = 64 << 10;
 /// Time by which the provider's clock may be ahead, in seconds.
 const CLOCK_ALLOWANCE: f64 = 60.0;
 
-/// Statements of a provider about a person or a job.
+/// Statements of an identity provider about a person or a CI job.
 pub type Claims = serde_json::Map<String, Value>;
 
 /// Algorithm of a signature. Algorithms with a shared secret (HS256) are not supported, because the OAuth
@@ -28,10 +28,10 @@ pub(super) enum Algorithm {
 pub struct IdToken {
     pub(super) algorithm: Algorithm,
     pub(super) key_id: Option<String>,
-    /// Text to which the signature applies.
+    /// Text that was signed: `header.claims`, both still in Base64.
     pub(super) signed: String,
     pub(super) signature: Vec<u8>,
-    /// Content.
+    /// Payload of the token.
     pub claims: Claims,
 }
 
@@ -39,7 +39,7 @@ pub struct IdToken {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Extensions that the reader must understand.
+    /// Extensions that the reader must understand. None is supported, so a token with this field is refused.
     crit: Option<Value>,
 }
 
@@ -51,6 +51,7 @@ impl std::str::FromStr for IdToken {
             return Err(IdTokenError::TooLarge);
         }
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| IdTokenError::Malformed);
+        // A token has the form `header.claims.signature`.
         let (signed, signature) = text.trim().rsplit_once('.').ok_or(IdTokenError::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(IdTokenError::Malformed)?;
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| IdTokenError::Malformed)?;
@@ -89,7 +90,8 @@ impl IdToken {
         match self.claims.get("aud") {
             Some(Value::String(audience)) => audience == client_id,
             Some(Value::Array(audiences)) => {
-                // With several audiences, `azp` names the one that has requested the token.
+                // With several audiences, the optional claim `azp` names the client that has requested the
+                // token. A token that another client has requested is refused.
                 let is_requester =
                     audiences.len() == 1 || self.find_text("azp").is_none_or(|party| party == client_id);
                 is_requester && audiences.iter().any(|audience| audience == client_id)
@@ -124,7 +126,8 @@ impl IdToken {
             return Err(IdTokenError::Missing("sub"));
         }
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        if now >= self.claims.get("exp").and_then(Value::as_f64).ok_or(IdTokenError::Missing("exp"))? {
+        let expiry = self.claims.get("exp").and_then(Value::as_f64).ok_or(IdTokenError::Missing("exp"))?;
+        if now >= expiry {
             return Err(IdTokenError::Expired);
         }
         if let Some(not_before) = self.claims.get("nbf") {

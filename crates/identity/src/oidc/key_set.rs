@@ -1,4 +1,4 @@
-//! Public keys of a provider (RFC 7517), and the check of a token's signature with them.
+//! Public keys of an OpenID Connect provider (RFC 7517), and the check of an ID token's signature with them.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::signature::{
@@ -10,7 +10,7 @@ use super::id_token::{Algorithm, IdToken};
 
 /// Largest number of keys that are used. A token that names no key is checked with each of them.
 const MAX_KEYS: usize = 64;
-/// First byte of a point on a curve with both coordinates.
+/// First byte of an elliptic curve point in uncompressed form, which is followed by x and y (SEC 1).
 const UNCOMPRESSED_POINT: u8 = 4;
 
 /// Keys with which a provider signs, each with its optional key ID (`kid`).
@@ -37,7 +37,8 @@ impl KeySet {
         self.0.is_empty()
     }
 
-    /// Returns whether one of the keys has signed the token.
+    /// Returns whether one of the keys has signed the token. If the token names a key ID, only keys with this
+    /// ID are tried.
     pub fn verifies(&self, token: &IdToken) -> bool {
         let message = token.signed.as_bytes();
         let signature = token.signature.as_slice();
@@ -56,6 +57,7 @@ impl KeySet {
     }
 }
 
+/// Parses a JSON Web Key. Returns `None` unless it is a well-formed key for RS256 or ES256 signatures.
 fn parse_key(key: &Value) -> Option<PublicKey> {
     let is_absent_or = |field: &str, value: &str| key[field].is_null() || key[field] == value;
     let decode = |field: &str| URL_SAFE_NO_PAD.decode(key[field].as_str()?.trim_end_matches('=')).ok();

@@ -1,5 +1,5 @@
-//! HTTP requests to an OpenID Connect provider. They use TLS, follow no redirects, and are limited in time
-//! and size.
+//! HTTP requests to an OpenID Connect provider. They use TLS unless the provider is on this machine, follow
+//! no redirects, and are limited in time and size.
 
 use std::time::Duration;
 
@@ -31,15 +31,15 @@ pub struct ProviderClient {
 /// URLs of a provider, from its discovery document.
 #[derive(Debug)]
 pub struct Endpoints {
-    /// Keys with which it signs.
+    /// JSON Web Key Set with the provider's public signing keys.
     pub keys: Url,
-    /// Page on which people log in. Providers for jobs have none.
+    /// Page on which people log in. Providers that only issue tokens to CI jobs have none.
     pub authorization: Option<Url>,
-    /// Exchange of codes for tokens.
+    /// Endpoint that exchanges codes for tokens.
     pub token: Option<Url>,
-    /// Start of the device flow.
+    /// Endpoint that starts the device flow (RFC 8628).
     pub device_authorization: Option<Url>,
-    /// Claims about the holder of an access token.
+    /// Endpoint that returns claims about the holder of an access token.
     pub user_info: Option<Url>,
 }
 
@@ -47,7 +47,7 @@ pub struct Endpoints {
 pub struct Reply {
     /// True if the status is 2xx.
     pub is_success: bool,
-    /// Content.
+    /// Parsed body.
     pub body: Value,
 }
 
@@ -72,7 +72,8 @@ impl ProviderClient {
         Ok(Self { http: builder.build().map_err(|error| ProviderError(describe_error(error)))?, is_local })
     }
 
-    /// Parses a URL, and checks that secrets and keys are safe on the way to it.
+    /// Parses a URL, and checks that requests to it cannot be read or changed in transit. It must use https.
+    /// Only a provider on this machine may use http, and only with a loopback address.
     pub fn parse_url(&self, text: &str) -> Result<Url, ProviderError> {
         let url =
             Url::parse(text).map_err(|error| ProviderError(format!("{text:.200?} is no URL: {error}")))?;
@@ -81,7 +82,7 @@ impl ProviderClient {
             "http" if self.is_local && is_loopback(&url) => Ok(url),
             _ => Err(ProviderError(format!(
                 "{} does not use https, which only providers on this machine may omit",
-                name_url(&url)
+                redact_url(&url)
             ))),
         }
     }
@@ -97,14 +98,14 @@ impl ProviderClient {
                 "{url} names the issuer {named:.200?}, not {issuer:?}; the provider's settings need the exact text"
             )));
         }
-        let find = |field: &str| document[field].as_str().map(|text| self.parse_url(text)).transpose();
+        let read_url = |field: &str| document[field].as_str().map(|text| self.parse_url(text)).transpose();
         Ok(Endpoints {
-            keys: find("jwks_uri")?.ok_or_else(|| ProviderError(format!("{url} has no jwks_uri")))?,
-            authorization: find("authorization_endpoint")?,
-            token: find("token_endpoint")?,
-            device_authorization: find("device_authorization_endpoint")?,
+            keys: read_url("jwks_uri")?.ok_or_else(|| ProviderError(format!("{url} has no jwks_uri")))?,
+            authorization: read_url("authorization_endpoint")?,
+            token: read_url("token_endpoint")?,
+            device_authorization: read_url("device_authorization_endpoint")?,
             // An invalid URL is ignored here, because not every login needs this endpoint.
-            user_info: find("userinfo_endpoint").unwrap_or_default(),
+            user_info: read_url("userinfo_endpoint").unwrap_or_default(),
         })
     }
 
@@ -124,7 +125,7 @@ impl ProviderClient {
             Reply { is_success: true, body } => Ok(body),
             Reply { is_success: false, body } => Err(ProviderError(format!(
                 "{} refuses the request: {:.200}",
-                name_url(url),
+                redact_url(url),
                 body.to_string()
             ))),
         }
@@ -139,8 +140,9 @@ impl ProviderClient {
     }
 }
 
+/// Sends a request, and reads a JSON response of limited size. `url` is only used in error messages.
 async fn send(request: RequestBuilder, url: &Url) -> Result<Reply, ProviderError> {
-    let place = name_url(url);
+    let place = redact_url(url);
     let failed = |error| ProviderError(format!("cannot read {place}: {}", describe_error(error)));
     let mut response = request.header(header::ACCEPT, "application/json").send().await.map_err(failed)?;
     let mut bytes = Vec::new();
@@ -159,7 +161,7 @@ async fn send(request: RequestBuilder, url: &Url) -> Result<Reply, ProviderError
 }
 
 /// Returns a URL without its query and password, which may be secret.
-fn name_url(url: &Url) -> String {
+fn redact_url(url: &Url) -> String {
     format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
@@ -167,7 +169,8 @@ fn name_url(url: &Url) -> String {
 fn describe_error(error: reqwest::Error) -> String {
     let error = error.without_url();
     let cause = http::find_cause(&error);
-    match find_cause(&error) {
+    // If the provider's certificate has an unknown CA, the message also says how to configure that CA.
+    match find_cause::<rustls::Error>(&error) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
             format!("{cause}; an admin names the authority of its certificate with --ca-file")
         }

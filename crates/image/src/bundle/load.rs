@@ -1,6 +1,8 @@
-//! Loads images from an archive. All files are first stored as blobs; then the images are assembled from
-//! them. Docker lists the images in `manifest.json`, and OCI tools in `index.json`. An archive can have both
-//! lists.
+//! Loads images from a tar archive. Every file of the archive is first stored as a blob in the content store,
+//! which keeps blobs by their digests. Then the images are assembled from these blobs.
+//!
+//! Docker lists the images in `manifest.json`, and OCI tools in `index.json`. If an archive has both lists,
+//! the OCI list is used.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
@@ -71,6 +73,8 @@ pub fn load(content: &ContentStore, source: impl Read + Send) -> Result<Vec<Load
     if loaded.is_empty() { Err(BundleError::NoImages) } else { Ok(loaded) }
 }
 
+/// Returns the images that `index.json` lists. `docker` is the list in `manifest.json`, which only supplies
+/// missing names.
 fn load_oci_images(
     files: &ArchiveFiles<'_>,
     layout: &Layout,
@@ -81,19 +85,12 @@ fn load_oci_images(
         let Some(top) = files.find_complete(entry) else {
             return Err(BundleError::Missing(format!("all parts of image {}", entry.digest)));
         };
-        // Containerd's annotation has priority.
-        let mut names: Vec<ImageName> = [CONTAINERD_NAME, OCI_REF_NAME]
-            .iter()
-            .filter_map(|key| entry.annotations.get(*key))
-            // An annotation can contain only a tag, which is not a complete name.
-            .filter(|name| name.contains([':', '/']))
-            .filter_map(|name| name.parse().ok())
-            .take(1)
-            .collect();
+        let mut names: Vec<ImageName> = find_annotated_name(entry).into_iter().collect();
         // The names of a single image may be only in Docker's list.
         if names.is_empty() && layout.manifests.len() == 1 && docker.len() == 1 {
             names = docker[0].parse_names();
         }
+        // An image with several names has one entry for each name.
         match loaded.iter_mut().find(|existing| existing.top.digest == top.digest) {
             Some(existing) => existing.names.extend(names),
             None => loaded.push(LoadedImage { names, top }),
@@ -102,6 +99,19 @@ fn load_oci_images(
     Ok(loaded)
 }
 
+/// Returns the image name in the annotations of an entry of `index.json`. Containerd's annotation has
+/// priority.
+fn find_annotated_name(entry: &Descriptor) -> Option<ImageName> {
+    [CONTAINERD_NAME, OCI_REF_NAME]
+        .iter()
+        .filter_map(|key| entry.annotations.get(*key))
+        // An annotation can contain a bare tag, such as `latest`, which is not a complete name.
+        .filter(|name| name.contains([':', '/']))
+        .find_map(|name| name.parse().ok())
+}
+
+/// Returns an image that `manifest.json` lists. Docker's format has no OCI manifest for it, so one is created
+/// and stored.
 fn load_docker_image(files: &ArchiveFiles<'_>, image: &DockerImage) -> Result<LoadedImage, BundleError> {
     if image.layers.len() > MAX_LAYERS {
         return Err(BundleError::BadArchive(format!(
@@ -109,15 +119,16 @@ fn load_docker_image(files: &ArchiveFiles<'_>, image: &DockerImage) -> Result<Lo
             image.layers.len()
         )));
     }
-    let (config, size) = files.find(&image.config)?;
-    let bytes = files.content.read(&config, MAX_DOCUMENT_SIZE)?;
-    ConfigFile::parse_for_manifest(&bytes, image.layers.len())
+    let config = files.find(&image.config)?;
+    let config_bytes = files.content.read(&config.digest, MAX_DOCUMENT_SIZE)?;
+    // The configuration is parsed only to validate it.
+    ConfigFile::parse_for_manifest(&config_bytes, image.layers.len())
         .map_err(|e| BundleError::BadArchive(e.to_string()))?;
-    let layers = image.layers.iter().map(|layer| files.describe_layer(layer)).collect::<Result<_, _>>()?;
-    let manifest = Manifest::new(Descriptor::new(media_type::OCI_CONFIG, config, size), layers);
-    let bytes = serde_json::to_vec(&manifest).map_err(|e| BundleError::Write(e.to_string()))?;
-    let digest = files.content.insert(&bytes)?;
-    let top = Descriptor::new(media_type::OCI_MANIFEST, digest, bytes.len() as u64);
+    let layers = image.layers.iter().map(|layer| files.prepare_layer(layer)).collect::<Result<_, _>>()?;
+    let manifest = Manifest::new(Descriptor::new(media_type::OCI_CONFIG, config.digest, config.size), layers);
+    let manifest_bytes = serde_json::to_vec(&manifest).map_err(|e| BundleError::Write(e.to_string()))?;
+    let digest = files.content.insert(&manifest_bytes)?;
+    let top = Descriptor::new(media_type::OCI_MANIFEST, digest, manifest_bytes.len() as u64);
     Ok(LoadedImage { names: image.parse_names(), top })
 }
 
@@ -127,14 +138,24 @@ impl DockerImage {
     }
 }
 
+/// Blob with the content of one file of the archive.
+#[derive(Clone, Copy)]
+struct StoredFile {
+    digest: Digest,
+    size: u64,
+}
+
 /// Files of an archive, stored as blobs, and links between them.
 struct ArchiveFiles<'a> {
     content: &'a ContentStore,
-    files: HashMap<String, (Digest, u64)>,
+    /// Regular files, by their normalized paths.
+    files: HashMap<String, StoredFile>,
+    /// Target paths of symbolic and hard links, by the paths of the links.
     links: HashMap<String, String>,
 }
 
 impl<'a> ArchiveFiles<'a> {
+    /// Reads the whole archive, stores each regular file as a blob, and records the links.
     fn read(content: &'a ContentStore, source: impl Read + Send) -> Result<Self, BundleError> {
         let archive_error = |e: ArchiveError| BundleError::BadArchive(e.to_string());
         let uncompressed = decompress(source).map_err(|e| archive_error(ArchiveError::Read(e)))?;
@@ -148,29 +169,34 @@ impl<'a> ArchiveFiles<'a> {
             let Some(path) = normalize_path("", &String::from_utf8_lossy(&entry.path)) else { continue };
             let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
             let link = String::from_utf8_lossy(&entry.link);
-            // Targets of symbolic links are relative to their directory, and targets of hard links to the
-            // archive.
             match entry.kind {
                 EntryKind::File => {
                     let mut writer = content.writer(choose_hasher(&path))?;
-                    let mut end = 0;
+                    let mut written = 0;
                     let copied = archive.copy_data(&entry.segments, &mut buffer, |offset, bytes| {
-                        if offset != end {
+                        // A gap between two pieces is a hole in a sparse file.
+                        if offset != written {
                             return Err(std::io::Error::other(
                                 "sparse files are not supported in archives of images",
                             ));
                         }
-                        end += bytes.len() as u64;
+                        written += bytes.len() as u64;
                         writer.write_all(bytes)
                     });
+                    // The outer error comes from reading the archive, and the inner one from the closure.
                     copied.map_err(archive_error)?.context("write", content.root())?;
-                    // `None`: the archive states neither the digest nor the size of the blob.
-                    found.files.insert(path, writer.commit(None, None)?);
+                    // There is no expected digest or size to verify.
+                    let (digest, size) = writer.commit(None, None)?;
+                    found.files.insert(path, StoredFile { digest, size });
                 }
-                EntryKind::Symlink => {
-                    found.links.extend(normalize_path(directory, &link).map(|to| (path, to)));
+                EntryKind::Symlink | EntryKind::HardLink => {
+                    // The target of a symbolic link is relative to the link's directory, and the target of a
+                    // hard link to the root of the archive.
+                    let base = if matches!(entry.kind, EntryKind::Symlink) { directory } else { "" };
+                    if let Some(target) = normalize_path(base, &link) {
+                        found.links.insert(path, target);
+                    }
                 }
-                EntryKind::HardLink => found.links.extend(normalize_path("", &link).map(|to| (path, to))),
                 _ => {}
             }
         }
@@ -178,7 +204,7 @@ impl<'a> ArchiveFiles<'a> {
     }
 
     /// Returns the blob of a file, following links.
-    fn find(&self, name: &str) -> Result<(Digest, u64), BundleError> {
+    fn find(&self, name: &str) -> Result<StoredFile, BundleError> {
         let missing = || BundleError::Missing(format!("the file {name:.200}"));
         let mut path = normalize_path("", name).ok_or_else(missing)?;
         for _ in 0..MAX_LINKS {
@@ -190,25 +216,29 @@ impl<'a> ArchiveFiles<'a> {
         Err(missing())
     }
 
+    /// Parses a JSON file of the archive. Returns `None` if there is no such file.
     fn parse_json<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<Option<T>, BundleError> {
-        let Ok((digest, _)) = self.find(name) else { return Ok(None) };
-        let bytes = self.content.read(&digest, MAX_DOCUMENT_SIZE)?;
+        let Ok(file) = self.find(name) else { return Ok(None) };
+        let bytes = self.content.read(&file.digest, MAX_DOCUMENT_SIZE)?;
         let parsed = serde_json::from_slice(&bytes);
         parsed.map(Some).map_err(|e| BundleError::BadArchive(format!("{name}: {e}")))
     }
 
-    /// Returns the entry if all its blobs are in the store. For an incomplete index, returns the image for
-    /// this machine's platform if this image is complete.
+    /// Returns `entry` if all its blobs are in the store. An archive can contain an index without the images
+    /// of all its platforms. In that case, returns the entry for this machine's platform, if that image is
+    /// complete.
     fn find_complete(&self, entry: &Descriptor) -> Option<Descriptor> {
-        let find = |entry: &Descriptor, _: &Document| {
-            // Platform and annotations describe the entry in this archive, not the image.
-            self.is_complete(entry).then(|| Descriptor {
+        let accept_if_complete = |candidate: &Descriptor, _: &Document| {
+            // Platform and annotations describe the entry in this archive, not the image, so they are
+            // dropped.
+            self.is_complete(candidate).then(|| Descriptor {
                 platform: None,
                 annotations: Default::default(),
-                ..entry.clone()
+                ..candidate.clone()
             })
         };
-        search_content_store(self.content, entry, &Platform::host(), find).ok()
+        // The search offers `entry` itself first, and then the entries in it that match the platform.
+        search_content_store(self.content, entry, &Platform::host(), accept_if_complete).ok()
     }
 
     /// Returns whether all blobs of a manifest, or of all manifests in an index, are present. A manifest may
@@ -224,27 +254,31 @@ impl<'a> ArchiveFiles<'a> {
             let Ok(document) = serde_json::from_slice::<serde_json::Value>(&bytes) else { return false };
             // The document is read as plain JSON, because it need not be a valid image manifest.
             let list = |key: &str| document[key].as_array().into_iter().flatten();
-            let parse =
+            let parse_digest =
                 |descriptor: &serde_json::Value| descriptor["digest"].as_str()?.parse::<Digest>().ok();
-            let blobs = list("layers").chain([&document["config"]]).filter(|d| d["digest"].is_string());
-            let Some(manifests) = list("manifests").map(parse).collect::<Option<Vec<_>>>() else {
-                return false;
-            };
-            let is_stored =
-                |digest: Option<Digest>| digest.is_some_and(|digest| self.content.contains(&digest));
-            if !blobs.map(parse).all(is_stored) {
-                return false;
+            // An index refers to further documents.
+            for manifest in list("manifests") {
+                let Some(manifest_digest) = parse_digest(manifest) else { return false };
+                remaining.push(manifest_digest);
             }
-            remaining.extend(manifests);
+            // A manifest refers to layers and a configuration. The filter skips the `config` that an index
+            // lacks.
+            let blobs = list("layers").chain([&document["config"]]).filter(|blob| blob["digest"].is_string());
+            for blob in blobs {
+                let Some(blob_digest) = parse_digest(blob) else { return false };
+                if !self.content.contains(&blob_digest) {
+                    return false;
+                }
+            }
         }
         true
     }
 
-    /// Returns the descriptor of a layer's blob. Docker's archives contain uncompressed layers. They are
-    /// compressed here, which reduces them to about a third. Layers in registries can only have the formats
-    /// gzip and zstd.
-    fn describe_layer(&self, name: &str) -> Result<Descriptor, BundleError> {
-        let (digest, size) = self.find(name)?;
+    /// Returns the descriptor for the layer in the file `name`. Registries accept only gzip and zstd, so a
+    /// layer in another format is compressed with gzip into a new blob. That is the usual case for Docker's
+    /// archives, whose layers are uncompressed, and it reduces them to about a third.
+    fn prepare_layer(&self, name: &str) -> Result<Descriptor, BundleError> {
+        let StoredFile { digest, size } = self.find(name)?;
         let mut file = self.content.open_blob(&digest)?;
         let media_type = match Format::detect_file(&mut file).context("read", &self.content.path(&digest))? {
             Format::Gzip => media_type::OCI_LAYER_GZIP,
@@ -264,7 +298,8 @@ impl<'a> ArchiveFiles<'a> {
     }
 }
 
-/// Returns a hasher for the algorithm in a blob's path, since the blob is looked up by that digest later.
+/// Returns a hasher for the algorithm in a blob's path, such as SHA-512 for `blobs/sha512/HEX`, because the
+/// manifests refer to the blob by that digest. Other files get SHA-256.
 fn choose_hasher(path: &str) -> Hasher {
     let digest = path.strip_prefix("blobs/").map(|rest| rest.replacen('/', ":", 1).parse::<Digest>());
     match digest {
@@ -273,15 +308,17 @@ fn choose_hasher(path: &str) -> Hasher {
     }
 }
 
-/// Resolves a path in the archive relative to `directory`. Returns `None` if it is empty or outside the
-/// archive.
+/// Resolves a path in the archive relative to `directory`: `a/b` and `../c` give `a/c`. Returns `None` if the
+/// result is empty or outside the archive.
 fn normalize_path(directory: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = Vec::new();
     let start = if path.starts_with('/') { "" } else { directory };
     for part in start.split('/').chain(path.split('/')) {
         match part {
             "" | "." => {}
-            ".." => drop(parts.pop()?),
+            ".." => {
+                parts.pop()?;
+            }
             part => parts.push(part),
         }
     }

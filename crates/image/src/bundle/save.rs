@@ -1,4 +1,5 @@
-//! Saves images to an archive.
+//! Saves images to a tar archive that both Docker and OCI tools can load. The archive contains the blobs, and
+//! two lists of the images: `index.json` for OCI tools and `manifest.json` for Docker.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -22,8 +23,9 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-/// Writes images of `content` as an OCI layout that Docker can also load. The same images give identical
-/// archives. Blocks until the archive is written.
+/// Writes images of `content` as an OCI layout that Docker can also load. Each image is given by its name and
+/// its top document: a manifest, or an index of manifests. The same images give identical archives. Blocks
+/// until the archive is written.
 pub fn save(
     content: &ContentStore,
     images: &[(ImageName, Descriptor)],
@@ -41,14 +43,8 @@ pub fn save(
         }
         index.push(index_entry);
         let manifests = collect_manifests(content, top, &mut blobs)?;
-        // Docker's list has only one image per name, so the one that matches this machine best is chosen.
-        let host = Platform::host();
-        // A manifest without a platform is only chosen if no other one matches.
-        let matching = manifests.iter().filter_map(|(platform, manifest)| match platform {
-            Some(platform) => Some((host.match_score(platform)?, manifest)),
-            None => Some((0, manifest)),
-        });
-        if let Some((_, manifest)) = matching.max_by_key(|(score, _)| *score) {
+        // Docker's list has only one image per name.
+        if let Some(manifest) = choose_manifest_for_host(&manifests) {
             let mut repo_tags = Vec::new();
             if name.tag().is_some() {
                 repo_tags.push(name.without_digest().familiar());
@@ -76,8 +72,19 @@ pub fn save(
     archive.finish().and_then(|()| archive.get_mut().flush()).map_err(write_error)
 }
 
-/// Returns the images that a manifest or index refers to, with their platforms, and collects all their blobs.
-/// Other manifests (attestations) are included in the archive unchanged.
+/// Returns the manifest whose platform matches this machine best. A manifest without a platform gets the
+/// lowest score.
+fn choose_manifest_for_host(manifests: &[(Option<Platform>, Manifest)]) -> Option<&Manifest> {
+    let host = Platform::host();
+    let scored = manifests.iter().filter_map(|(platform, manifest)| match platform {
+        Some(platform) => Some((host.match_score(platform)?, manifest)),
+        None => Some((0, manifest)),
+    });
+    scored.max_by_key(|(score, _)| *score).map(|(_, manifest)| manifest)
+}
+
+/// Returns the image manifests in `top`, a manifest or an index, with their platforms. Adds the digests of
+/// everything that the archive needs for `top` to `blobs`.
 fn collect_manifests(
     content: &ContentStore,
     top: &Descriptor,
@@ -98,7 +105,8 @@ fn collect_manifests(
                 found.extend(collect_manifests(content, entry, blobs)?);
             }
         }
-        // The document is not an image, such as an attestation.
+        // The document is not an image, but for example an attestation. It is saved with those of its blobs
+        // that are in the store.
         Err(_) => {
             let document: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
             let layers = document["layers"].as_array().into_iter().flatten().chain([&document["config"]]);
@@ -123,6 +131,7 @@ fn add_stream(
     size: u64,
     source: impl Read,
 ) -> Result<(), BundleError> {
+    // The fixed time and owner make the archive reproducible.
     let mut header = tar::Header::new_gnu();
     header.set_size(size);
     header.set_mode(0o644);

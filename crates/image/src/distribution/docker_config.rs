@@ -22,12 +22,16 @@ const NOT_FOUND: &str = "credentials not found in native keychain";
 /// Maximum length of a helper's message in an error.
 const MAX_MESSAGE: usize = 200;
 
+/// The parts of Docker's `config.json` that concern credentials.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Config {
+    /// Credentials in the file itself, by registry.
     #[serde(deserialize_with = "null_as_default")]
     auths: BTreeMap<String, Option<Auth>>,
+    /// Name of the credential helper for all registries that `cred_helpers` does not list.
     creds_store: Option<String>,
+    /// Names of credential helpers, by registry.
     #[serde(deserialize_with = "null_as_default")]
     cred_helpers: BTreeMap<String, String>,
 }
@@ -69,7 +73,8 @@ pub fn default_path() -> Option<PathBuf> {
     directory.map(|directory| directory.join("config.json"))
 }
 
-/// Finds the credentials as the `docker` command does: a helper replaces the credentials in the file.
+/// Finds the credentials as the `docker` command does: if a helper is configured for the registry, the
+/// credentials in the file are ignored. `run_helper` gets the helper's name and the registry's key.
 fn find_credentials(
     config: &Config,
     registry: &str,
@@ -84,10 +89,14 @@ fn find_credentials(
     if let Some(helper) = helper.filter(|helper| !helper.is_empty()) {
         return run_helper(helper, key);
     }
-    // Old versions of Docker stored URLs such as `https://HOST/v1/`.
-    let by_host =
-        || config.auths.iter().find(|(key, _)| hosts.contains(&find_host(key))).map(|(_, auth)| auth);
-    Ok(config.auths.get(key).or_else(by_host).and_then(|auth| decode_auth(auth.as_ref()?)))
+    // Old versions of Docker stored URLs such as `https://HOST/v1/` as keys. So if the exact key is missing,
+    // any key with the registry's host is accepted.
+    let find_by_host = || {
+        let entry = config.auths.iter().find(|(stored_key, _)| hosts.contains(&find_host(stored_key)));
+        entry.map(|(_, auth)| auth)
+    };
+    let Some(Some(auth)) = config.auths.get(key).or_else(find_by_host) else { return Ok(None) };
+    Ok(decode_auth(auth))
 }
 
 /// Returns the `HOST` or `HOST:PORT` of a key.
@@ -96,6 +105,9 @@ fn find_host(key: &str) -> &str {
     without_scheme.split('/').next().unwrap_or_default()
 }
 
+/// Returns the credentials in an entry of the file: the identity token, or else the field `auth`, or else the
+/// separate user name and password. Returns `None` if the entry is malformed or has no user name and no
+/// token.
 fn decode_auth(auth: &Auth) -> Option<Credentials> {
     let is_set = |text: &&String| !text.is_empty();
     if let Some(token) = auth.identitytoken.as_ref().filter(is_set) {
@@ -114,7 +126,7 @@ fn decode_auth(auth: &Auth) -> Option<Credentials> {
     (!username.is_empty()).then_some(Credentials { username, password })
 }
 
-/// Runs a credential helper.
+/// Runs `docker-credential-HELPER get` with the registry's key on its standard input.
 fn run_helper(helper: &str, key: &str) -> Result<Option<Credentials>> {
     let is_valid = helper.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
     ensure!(is_valid, "Docker's configuration contains the invalid credential helper name {helper:?}");
@@ -140,8 +152,10 @@ fn parse_helper_output(output: &Output) -> Result<Option<Credentials>> {
         let credentials = Credentials { username: found.username, password: found.secret };
         return Ok((!credentials.username.is_empty()).then_some(credentials));
     }
-    let [message, log] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    let message = if message.trim().is_empty() { log.trim() } else { message.trim() };
+    // Helpers report errors on their standard output. The standard error is only the fallback.
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let message = if stdout.trim().is_empty() { stderr.trim() } else { stdout.trim() };
     match message {
         NOT_FOUND => Ok(None),
         "" => bail!("{}", output.status),

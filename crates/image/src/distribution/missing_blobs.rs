@@ -17,7 +17,8 @@ impl Images {
     /// If a layer is missing and no registry has it.
     pub async fn download_missing_blobs(&self, image: &ImageRecord, pins: &Pins) -> Result<(), LayerError> {
         pins.add(image.blobs());
-        // The oldest name is the one under which the image was pulled. Later ones may not exist in their
+        // A layer is requested under the name of each local image that contains it, the oldest first. The
+        // oldest name is the one under which the layer was pulled. Later names may not exist in their
         // registries.
         let mut known_images = self.list();
         known_images.sort_by_key(|known| known.stored_at);
@@ -27,7 +28,7 @@ impl Images {
             }
             let mut result = Err(ContentError::NotFound(layer.digest).into());
             for source in known_images.iter().filter(|known| known.layers.contains(layer)) {
-                // `None`: the stored credentials.
+                // `None` selects the stored credentials for the registry.
                 result = self.fetch_blob(&source.name, layer, None).await;
                 if result.is_ok() {
                     break;
@@ -46,6 +47,7 @@ impl Images {
         credentials: Option<&Credentials>,
     ) -> Result<(), LayerError> {
         let credentials = self.registry().credentials_or_stored(credentials, name).await;
+        // An ingest is the exclusive handle for writing this blob into the content store.
         let ingest = self.content().ingest(blob.digest, blob.size).await;
         // The progress is not reported.
         Ok(self.registry().download_blob(name, blob, credentials.as_ref(), ingest, |_| {}).await?)

@@ -1,5 +1,5 @@
 //! This crate's part of the peer-to-peer distribution of images. A *neighbour* is another node that has a
-//! blob. The agent finds neighbours and does the networking.
+//! blob. The agent finds neighbours and does the networking (agent/src/images/neighbours).
 //!
 //! * Downloading: a pull requests blobs through the agent's implementation of [`Neighbours`]. It trusts no
 //!   neighbour, and verifies each digest.
@@ -32,7 +32,8 @@ use crate::storage::store::ImageRecord;
 
 /// Largest number of bytes in one item of [`Images::read_offered`].
 pub const MAX_CHUNK_SIZE: usize = 128 * 1024;
-/// Time after which [`Images::read_offered`] shows that it is still waiting.
+/// Time after which [`Images::read_offered`] sends an empty item if it is still waiting for bytes of a
+/// running download.
 const WAITING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes of a blob. An empty item means that the sender is waiting for more.
@@ -40,20 +41,24 @@ pub type BlobChunks = BoxStream<'static, io::Result<Bytes>>;
 
 /// Finds the neighbours for one pull.
 pub trait Neighbours: Send + Sync {
-    /// Returns what the image's tag is known to refer to. Called only if the registry does not answer.
+    /// Returns the digest that the cluster has recorded for the image's tag, if any. Called only if the
+    /// registry does not answer.
     fn find_pinned_digest(&self) -> BoxFuture<'_, Option<Digest>>;
 
-    /// Returns the next neighbour to try, with the bytes that it sends. The stream must fail if it is too
-    /// slow, and the result must be `None` after some failures.
+    /// Chooses the next neighbour to try, and returns it with the stream of the blob's bytes. Returns `None`
+    /// if no neighbour is left.
+    ///
+    /// The pull has no limits of its own. So the stream must fail if it is too slow, and this method must
+    /// return `None` once `request.failed` has grown too long.
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>>;
 
     /// Reports a digest mismatch to the neighbour that has last sent this blob.
     fn report_damage(&self, digest: Digest) -> BoxFuture<'_, ()>;
 
-    /// Called when a layer for which [`Neighbours::open`] was called is complete.
+    /// Announces that a layer for which [`Neighbours::open`] was called is now stored completely.
     fn report_layer(&self, digest: &Digest);
 
-    /// Called when the image is complete.
+    /// Announces that the whole image is now stored.
     fn report_image(&self, image: &ImageRecord);
 }
 
@@ -64,7 +69,7 @@ pub struct Neighbour {
     pub id: String,
     /// Name for logs.
     pub name: String,
-    /// True if a third machine relays the bytes.
+    /// True if the leader relays the bytes, instead of a direct connection between the nodes.
     pub is_relayed: bool,
 }
 
@@ -79,7 +84,7 @@ impl NeighbourFailures {
         self.0.entry(neighbour.name.clone()).or_insert(error);
     }
 
-    /// Returns the error of a pull for which the registry has failed, too.
+    /// Combines these failures with the error of the registry, for a blob that no source has delivered.
     pub(crate) fn into_error(self, registry: RegistryError) -> PullError {
         if self.0.is_empty() {
             return registry.into();
@@ -97,7 +102,7 @@ impl NeighbourFailures {
 /// Blob that a pull needs.
 #[derive(Debug, Clone)]
 pub struct NeighbourRequest {
-    /// Digest that the image's name refers to.
+    /// Digest that the image's name resolves to.
     pub target: Digest,
     /// Manifest that names the blob, or the blob itself if it is a manifest or an index.
     pub manifest: Digest,
@@ -105,7 +110,7 @@ pub struct NeighbourRequest {
     pub digest: Digest,
     /// Number of bytes that this machine has already.
     pub offset: u64,
-    /// True for a layer, which this machine passes on while it arrives.
+    /// True for a layer. Other nodes can read a layer from this machine while it is still arriving.
     pub is_layer: bool,
     /// True if the registry has not answered, so that only neighbours are left.
     pub lacks_registry: bool,
@@ -113,11 +118,13 @@ pub struct NeighbourRequest {
     pub failed: Vec<Neighbour>,
 }
 
-/// Running pull whose incomplete layers other nodes can read, until this value is dropped.
+/// Running pull that uses neighbours. Until this value is dropped, other nodes can read the layers that the
+/// pull is still downloading.
 pub(crate) struct SharingPull {
     pub neighbours: Arc<dyn Neighbours>,
     name: ImageName,
-    /// Latest downloads, by the image's target and their own digest.
+    /// Reader of the latest download attempt of each layer. The key is the image's target and the layer's
+    /// digest.
     layers: Mutex<HashMap<(Digest, Digest), PartialBlobReader>>,
 }
 
@@ -127,7 +134,7 @@ impl SharingPull {
     }
 }
 
-/// Running pulls that pass their layers on.
+/// All running pulls that use neighbours. The references are weak, so a pull disappears when it ends.
 #[derive(Default)]
 pub(crate) struct SharingPulls(Mutex<Vec<Weak<SharingPull>>>);
 
@@ -140,6 +147,8 @@ impl SharingPulls {
         pull
     }
 
+    /// Returns a reader of a layer that a running pull from the repository of `name` downloads. The newest
+    /// pull is preferred.
     fn find_layer(&self, name: &ImageName, target: Digest, digest: Digest) -> Option<PartialBlobReader> {
         let pulls: Vec<Arc<SharingPull>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         let mut related = pulls.iter().filter(|pull| pull.name.is_same_repository(name));
@@ -147,7 +156,7 @@ impl SharingPulls {
     }
 }
 
-/// Blob that is being passed on. It stays readable if garbage collection deletes its file.
+/// Blob that is being sent to a neighbour. It stays readable if garbage collection deletes its file.
 enum OfferedBlob {
     Stored(File),
     Partial(PartialBlobReader),
@@ -167,7 +176,7 @@ impl OfferedBlob {
 }
 
 impl Images {
-    /// Lets neighbours have an image from now on. Returns its current record.
+    /// Marks an image as offered, so that neighbours can download it from now on. Returns its current record.
     pub async fn offer(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, ImagesError> {
         if image.is_offered {
             return Ok(image);
@@ -180,9 +189,12 @@ impl Images {
         self.inner.records.subscribe()
     }
 
-    /// Reads a blob for a neighbour, from `offset` on. It must belong to an offered image, or to a pull with
-    /// [`Neighbours`], that has the repository of `name` and the digest `target`. So the digest of an image
-    /// or a blob alone opens nothing.
+    /// Reads the blob `digest` for a neighbour, from `offset` on. Returns `None` if the blob is not
+    /// available.
+    ///
+    /// The blob must belong to an offered image, or to a running pull that uses [`Neighbours`]. That image
+    /// must have the repository of `name` and the target `target`. So knowing a digest is not enough to read
+    /// a blob.
     pub fn read_offered(
         &self,
         name: &ImageName,
@@ -201,13 +213,14 @@ impl Images {
                 file.seek(SeekFrom::Start(offset)).ok()?;
                 OfferedBlob::Stored(file)
             }
+            // The blob is not complete yet, so it is read from the running download.
             Err(_) => OfferedBlob::Partial(download?.open_at(offset)),
         };
         Some(futures::stream::try_unfold(blob, read_next).boxed())
     }
 
-    /// Verifies an offered blob about which a neighbour has complained, and deletes it if it is damaged.
-    /// Returns whether it was. Containers use the unpacked layers, so they are not affected.
+    /// Verifies an offered blob for which a neighbour has reported a digest mismatch, and deletes it if it is
+    /// damaged. Returns true if it was deleted. Containers use the unpacked layers, so they are not affected.
     pub async fn remove_if_damaged(
         &self,
         name: &ImageName,
@@ -220,6 +233,7 @@ impl Images {
         self.run_blocking(move |inner| Ok(inner.content.remove_if_corrupt(&digest)?)).await
     }
 
+    /// Returns whether the blob `digest` belongs to an offered image with this repository and target.
     fn is_offered(&self, name: &ImageName, target: Digest, digest: Digest) -> bool {
         let has_blob = |image: &ImageRecord| {
             image.is_offered
@@ -231,12 +245,17 @@ impl Images {
     }
 }
 
+/// Produces the next item of the stream of a blob, and returns the blob for the next call. The item is empty
+/// if a running download has received nothing for `WAITING_INTERVAL`. Returns `None` at the end of the blob.
 async fn read_next(mut blob: OfferedBlob) -> io::Result<Option<(Bytes, OfferedBlob)>> {
     if let OfferedBlob::Partial(download) = &blob
         && timeout(WAITING_INTERVAL, download.wait_until_readable()).await.is_err()
     {
         return Ok(Some((Bytes::new(), blob)));
     }
-    let read = move || blob.read_chunk().map(|chunk| chunk.map(|chunk| (chunk, blob)));
+    let read = move || -> io::Result<Option<(Bytes, OfferedBlob)>> {
+        let Some(chunk) = blob.read_chunk()? else { return Ok(None) };
+        Ok(Some((chunk, blob)))
+    };
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }

@@ -75,6 +75,7 @@ impl Listeners {
         }
     }
 
+    /// Sends a [`ProgressEvent::Layer`] to all receivers.
     pub(crate) fn layer(&self, digest: Digest, phase: LayerPhase, done: u64, total: u64) {
         self.send(&ProgressEvent::Layer { digest, phase, done, total });
     }

@@ -7,7 +7,8 @@
 //! 3. Downloads the missing layers (`download`), and unpacks them while they arrive (`layers`).
 //! 4. Stores the image's record. Until then, *pins* protect the content from garbage collection.
 //!
-//! Concurrent requests for the same image share one pull (`active`).
+//! Concurrent requests for the same image share one pull (`active`). A *snapshot* here is an unpacked layer.
+//! Only agents have a store of snapshots; clients keep just the compressed blobs.
 
 mod active;
 mod documents;
@@ -152,8 +153,8 @@ impl Images {
 }
 
 impl Inner {
-    /// Returns a local image if the policy allows using it without a request to the registry. An image with a
-    /// digest never changes.
+    /// Returns a local image if the policy allows using it without a request to the registry. A name with a
+    /// digest always means the same image, so even `PullPolicy::Always` needs no request for it.
     fn find_usable(&self, name: &ImageName, platform: &Platform, policy: PullPolicy) -> Option<PulledImage> {
         if policy == PullPolicy::Always && name.digest().is_none() {
             return None;
@@ -184,45 +185,47 @@ struct Pull {
     listeners: Listeners,
     /// Present if this pull downloads from neighbours, and serves them in turn.
     sharing: Option<Arc<SharingPull>>,
-    /// Digest that the name refers to, once it is known.
+    /// Digest that the name resolves to, once it is known.
     target: Mutex<Option<Digest>>,
-    /// Set once the registry has turned out to be unreachable, or to lack a pinned image. Everything has to
-    /// come from neighbours then.
+    /// Set once the registry has turned out to be unreachable, or to lack an image that is requested by its
+    /// digest. Everything has to come from neighbours then.
     registry_error: Option<RegistryError>,
 }
 
 impl Pull {
-    /// Pulls from the first mirror that has the image, or from the registry itself. With `check_tag`, a local
-    /// image is used if the tag still refers to it.
+    /// Tries the sources in order: the mirrors, and last the registry itself. The outcomes for a source are:
+    ///
+    /// * A mirror fails with a `RegistryError`: the next source is tried.
+    /// * The registry is unreachable, or lacks an image that is requested by its digest: the neighbours are
+    ///   tried, unless a mirror has denied access to the image.
+    /// * Anything else, including success, is the result of the pull.
+    ///
+    /// `check_tag` is set for `PullPolicy::Always`. A local image of this name may then exist, and is kept if
+    /// the tag still refers to it.
     async fn run(mut self, check_tag: bool) -> PullResult {
         let images = self.images.clone();
         let _permit = images.inner.pull_permits.acquire().await.map_err(|_| PullError::Stopped)?;
         let mut sources = images.registry().list_sources(&self.name).into_iter().peekable();
-        let credentials = self.credentials.take();
+        let callers_credentials = self.credentials.take();
         let mut has_mirror_denied_access = false;
         while let Some(source) = sources.next() {
             let is_mirror = source.registry() != self.name.registry();
             // The caller's credentials are only for the registry itself, not for its mirrors.
-            self.credentials = match &credentials {
+            self.credentials = match &callers_credentials {
                 Some(credentials) if !is_mirror => Some(credentials.clone()),
                 _ => images.registry().stored_credentials(source.registry()).await,
             };
             self.source = source;
+            let has_next_source = sources.peek().is_some();
             match self.pull_from_source(check_tag).await {
-                Err(PullError::Registry(error)) if sources.peek().is_some() => {
+                Err(PullError::Registry(error)) if has_next_source => {
                     let mirror = self.source.registry();
                     tracing::info!(mirror, image = self.name.familiar(), %error, "mirror failed, trying the next source");
                     has_mirror_denied_access |= matches!(error, RegistryError::Unauthorized { .. });
                 }
-                Err(PullError::Registry(error @ RegistryError::Unreachable { .. }))
-                    if !has_mirror_denied_access =>
-                {
-                    return self.pull_without_registry(error, check_tag).boxed().await;
-                }
-                // A registry that has lost its data is treated like an unreachable one. This is safe for a
-                // name with a digest, which means the same image everywhere.
-                Err(PullError::Registry(error @ RegistryError::NotFound { .. }))
-                    if !has_mirror_denied_access && self.name.digest().is_some() =>
+                // Neighbours must not supply an image to which a mirror has denied access.
+                Err(PullError::Registry(error))
+                    if !has_mirror_denied_access && self.can_neighbours_replace_registry(&error) =>
                 {
                     return self.pull_without_registry(error, check_tag).boxed().await;
                 }
@@ -233,7 +236,18 @@ impl Pull {
         Err(PullError::Stopped)
     }
 
-    /// Pulls from neighbours alone. Fails with `error` if they do not have the image.
+    /// Returns whether the whole image may come from neighbours after this error of the registry.
+    fn can_neighbours_replace_registry(&self, error: &RegistryError) -> bool {
+        match error {
+            RegistryError::Unreachable { .. } => true,
+            // A registry that has lost its data is treated like an unreachable one. This is safe only for a
+            // name with a digest, which means the same image everywhere.
+            RegistryError::NotFound { .. } => self.name.digest().is_some(),
+            _ => false,
+        }
+    }
+
+    /// Pulls from neighbours alone. Fails with the registry's `error` if they do not have the image.
     async fn pull_without_registry(mut self, error: RegistryError, check_tag: bool) -> PullResult {
         let Some(sharing) = self.sharing.clone() else { return Err(error.into()) };
         let mut target = *self.target.lock();
@@ -245,37 +259,44 @@ impl Pull {
         let Some(target) = target else { return Err(error.into()) };
         tracing::info!(image = self.name.familiar(), %error, "trying to get the whole image from neighbours");
         self.source = self.name.with_digest(target);
+        // With this field set, all downloads go to neighbours. The source now has a digest, so there is no
+        // tag to check.
         self.registry_error = Some(error);
         self.pull_from_source(false).await
     }
 
-    /// Pulls from `self.source`: finds the manifest for the platform, then downloads what is missing.
+    /// Pulls from `self.source`. Before it downloads any manifest, it tries to reuse a local image.
     async fn pull_from_source(&self, check_tag: bool) -> PullResult {
-        let mut name = self.source.clone();
         if let Some(digest) = self.source.digest() {
             // Reuse only a local image of the same repository. For an image of another repository, the
             // registry has to confirm that this repository contains it, too.
-            let is_related = |record: &ImageRecord| record.name.is_same_repository(&self.name);
-            if let Some(image) = self.store_existing_if(digest, digest, is_related).await? {
+            let is_same_repository = |record: &ImageRecord| record.name.is_same_repository(&self.name);
+            if let Some(image) = self.reuse_local_image_if(digest, digest, is_same_repository).await? {
                 return Ok(image);
             }
         } else if check_tag && self.inner().records.get(&self.name).is_some() {
-            // Resolving a tag is cheaper than downloading the manifest, and does not count towards the rate
-            // limits of some registries.
-            if let Some(digest) =
-                self.images.registry().resolve(&self.source, self.credentials.as_ref()).await?
-            {
-                if let Some(image) = self.store_existing(&digest, &digest).await? {
+            // The local image may be current. Resolving the tag shows that. It is cheaper than downloading
+            // the manifest, and does not count towards the rate limits of some registries.
+            let resolved = self.images.registry().resolve(&self.source, self.credentials.as_ref()).await?;
+            if let Some(digest) = resolved {
+                if let Some(image) = self.reuse_local_image(&digest, &digest).await? {
                     return Ok(image);
                 }
-                name = name.with_digest(digest);
+                return self.fetch_image(&self.source.with_digest(digest)).await;
             }
         }
-        let top = self.fetch_manifest(&name, None).await?;
+        self.fetch_image(&self.source).await
+    }
+
+    /// Downloads the document that `name` refers to, follows indexes to the manifest for the platform, and
+    /// then downloads that image. Ends early if a manifest on the way belongs to a complete local image.
+    async fn fetch_image(&self, name: &ImageName) -> PullResult {
+        let top = self.fetch_manifest(name, None).await?;
         let mut pinned = self.inner().pins.new_guard();
         pinned.add([top.descriptor.digest]);
         self.store_manifest(&top).await?;
         let target = top.descriptor.digest;
+        // If the registry fails from here on, `pull_without_registry` asks the neighbours for this digest.
         *self.target.lock() = Some(target);
         let mut search = ImageSearch::new(&self.platform);
         let mut fetched = top;
@@ -292,7 +313,7 @@ impl Pull {
                     available: search.available_platforms(),
                 });
             };
-            if let Some(image) = self.store_existing(&entry.digest, &target).await? {
+            if let Some(image) = self.reuse_local_image(&entry.digest, &target).await? {
                 return Ok(image);
             }
             let entry_name = self.source.with_digest(entry.digest);
@@ -300,14 +321,15 @@ impl Pull {
             pinned.add([fetched.descriptor.digest]);
             self.store_manifest(&fetched).await?;
         };
-        if let Some(image) = self.store_existing(&descriptor.digest, &target).await? {
+        if let Some(image) = self.reuse_local_image(&descriptor.digest, &target).await? {
             return Ok(image);
         }
         self.fetch_content(target, descriptor, *manifest, pinned).await
     }
 
-    /// Downloads the configuration and the layers, and stores the image record. `target` is the digest that
-    /// the name refers to: an index or the manifest itself.
+    /// Downloads the configuration and the layers of a manifest, and stores the image record. `target` is the
+    /// digest that the name resolves to: an index or the manifest itself. `descriptor` describes the
+    /// manifest.
     async fn fetch_content(
         &self,
         target: Digest,
@@ -317,6 +339,7 @@ impl Pull {
     ) -> PullResult {
         pinned.add(manifest.layers.iter().map(|l| l.digest).chain([manifest.config.digest]));
         let config = self.fetch_config(target, descriptor.digest, &manifest).await?;
+        // A chain ID identifies a layer together with all layers below it. Snapshots are stored under it.
         let chain_ids = config.chain_ids();
         pinned.add(chain_ids.iter().copied());
         let pinned = Arc::new(pinned);
@@ -337,19 +360,21 @@ impl Pull {
             target,
             platform: config.platform().unwrap_or_else(|| self.platform.clone()),
             unpacked: self.inner().snapshots.is_some(),
+            // An image that was pulled with neighbours can be downloaded by them in turn.
             is_offered: self.sharing.is_some(),
             ..ImageRecord::new(self.name.clone(), descriptor, manifest, config)
         };
         // The pins protect the content from garbage collection until the record does.
-        let stored = self.run_blocking(move |inner| {
-            let stored = inner.records.insert(record);
+        let store_record = move |inner: &Inner| -> Result<PulledImage, ImagesError> {
+            let inserted = inner.records.insert(record);
             drop(pinned);
-            Ok(stored?)
-        });
-        let stored = stored.await?;
+            Ok(inserted?)
+        };
+        let stored = self.run_blocking(store_record).await?;
         if let Some(sharing) = &self.sharing {
             sharing.neighbours.report_image(&stored);
         }
+        // The new files are flushed to disk without delaying the caller.
         self.images.sync_in_background();
         Ok(stored)
     }
@@ -387,18 +412,19 @@ impl Pull {
         }
     }
 
-    /// If a complete image with this manifest exists under any name, stores it under the requested name too.
-    /// `target` is the digest that the requested name refers to: an index or the manifest itself.
-    async fn store_existing(
+    /// Looks for a complete local image, under any name, whose manifest or index has the digest `manifest`.
+    /// If there is one, records it under the requested name too, and returns that record. `target` is the
+    /// digest that the requested name resolves to: an index or the manifest itself.
+    async fn reuse_local_image(
         &self,
         manifest: &Digest,
         target: &Digest,
     ) -> Result<Option<PulledImage>, PullError> {
-        self.store_existing_if(manifest, target, |_| true).await
+        self.reuse_local_image_if(manifest, target, |_| true).await
     }
 
-    /// Like [`Pull::store_existing`], but uses only the images for which `is_allowed` returns true.
-    async fn store_existing_if(
+    /// Like [`Pull::reuse_local_image`], but uses only the images for which `is_allowed` returns true.
+    async fn reuse_local_image_if(
         &self,
         manifest: &Digest,
         target: &Digest,
@@ -417,6 +443,7 @@ impl Pull {
         self.run_blocking(move |inner| Ok(Some(inner.records.insert(record)?))).await
     }
 
+    /// Writes a manifest or an index to the content store.
     async fn store_manifest(&self, fetched: &FetchedManifest) -> Result<(), PullError> {
         let digest = fetched.descriptor.digest;
         let bytes = fetched.bytes.clone();

@@ -61,13 +61,14 @@ impl Images {
     ) -> Result<Digest, PushError> {
         let credentials = self.push_client().credentials_or_stored(options.credentials.as_ref(), name).await;
         let options = &PushOptions { credentials, ..options.clone() };
-        let requested = local.clone();
+        let local_name = local.clone();
+        // The pins keep garbage collection from deleting the image's blobs during the push.
         let (record, pinned) = self
             .run_blocking(move |inner| {
                 let record = inner
                     .records
-                    .get(&requested)
-                    .ok_or_else(|| ImagesError::NotFound(requested.familiar()))?;
+                    .get(&local_name)
+                    .ok_or_else(|| ImagesError::NotFound(local_name.familiar()))?;
                 let mut pinned = inner.pins.new_guard();
                 pinned.add(record.blobs());
                 Ok((record, pinned))
@@ -87,6 +88,7 @@ impl Images {
         if let Some(listener) = &options.progress {
             listeners.add(listener.clone());
         }
+        // An image can contain the same layer twice. Each blob is uploaded once.
         let mut blobs: Vec<&Descriptor> = manifest.layers.iter().chain([&manifest.config]).collect();
         blobs.sort_by_key(|b| b.digest);
         blobs.dedup_by_key(|b| b.digest);
@@ -101,7 +103,7 @@ impl Images {
         futures::stream::iter(uploads).buffer_unordered(MAX_PARALLEL_UPLOADS).try_collect::<()>().await?;
         let credentials = options.credentials.as_ref();
         self.push_client().push_manifest(name, &record.manifest, bytes.into(), credentials).await?;
-        // Until here, garbage collection could not delete the blobs.
+        // Garbage collection may delete the blobs from here on.
         drop(pinned);
         Ok(manifest_digest)
     }

@@ -72,8 +72,8 @@ pub struct RawManifest {
     pub bytes: Bytes,
 }
 
-/// References in a manifest or index. Attestations and signatures are also copied, regardless of their media
-/// types.
+/// Descriptors that a manifest or index refers to. Media types are not checked, so that attestations and
+/// signatures are copied like images.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct References {
@@ -86,12 +86,23 @@ struct References {
 
 /// Item on the stack of the post-order traversal in `collect_manifests`.
 enum Step {
-    /// Read a manifest and visit it.
+    /// Read this manifest, unless it was seen before, and schedule its children.
     Read(Descriptor),
-    /// Read the manifests that this manifest refers to, and add this manifest after them.
-    Visit(RawManifest),
-    /// Add a manifest to the result.
+    /// Add this manifest to the result. Its children were above it on the stack, so they are done.
     Add(RawManifest),
+}
+
+/// Pushes the steps for a manifest that was read. The stack returns them in reverse order: first the children
+/// (the entries of an index) in their own order, and then the manifest itself. `name` is only used in errors.
+fn schedule_manifest(
+    steps: &mut Vec<Step>,
+    manifest: RawManifest,
+    name: &ImageName,
+) -> Result<(), TransferError> {
+    let children = manifest.references(name)?.manifests;
+    steps.push(Step::Add(manifest));
+    steps.extend(children.into_iter().rev().map(Step::Read));
+    Ok(())
 }
 
 impl RawManifest {
@@ -182,8 +193,9 @@ impl Transfer {
         });
     }
 
-    /// Downloads the manifest or index that a name refers to (or the entry for one platform), and all
-    /// manifests it refers to, see [`Transfer::collect_manifests`].
+    /// Downloads the top document of an image, and all manifests that it refers to. The top document is the
+    /// one that the name refers to, or with a `platform` the manifest for that platform. Returns its
+    /// descriptor, and the result of [`Transfer::collect_manifests`].
     async fn fetch_manifests(
         &self,
         from: RegistryImage<'_>,
@@ -218,14 +230,11 @@ impl Transfer {
     ) -> Result<Vec<RawManifest>, TransferError> {
         let mut collected = Vec::new();
         let mut seen = HashSet::new();
-        let mut steps = vec![Step::Visit(top)];
+        let mut steps = Vec::new();
+        schedule_manifest(&mut steps, top, name)?;
         while let Some(step) = steps.pop() {
-            let manifest = match step {
-                Step::Visit(manifest) => manifest,
-                Step::Add(manifest) => {
-                    collected.push(manifest);
-                    continue;
-                }
+            match step {
+                Step::Add(manifest) => collected.push(manifest),
                 Step::Read(entry) => {
                     if !seen.insert(entry.digest) {
                         continue;
@@ -234,18 +243,16 @@ impl Transfer {
                         let cause = ManifestError::TooManyEntries(seen.len());
                         return Err(TransferError::BadManifest { name: name.familiar(), cause });
                     }
-                    match from {
+                    let manifest = match from {
                         Some(from) => {
-                            let name = from.name.with_digest(entry.digest);
-                            self.client.fetch_raw_manifest(&name, from.credentials).await?
+                            let entry_name = from.name.with_digest(entry.digest);
+                            self.client.fetch_raw_manifest(&entry_name, from.credentials).await?
                         }
                         None => self.read_manifest(&entry).await?,
-                    }
+                    };
+                    schedule_manifest(&mut steps, manifest, name)?;
                 }
-            };
-            let entries = manifest.references(name)?.manifests;
-            steps.push(Step::Add(manifest));
-            steps.extend(entries.into_iter().rev().map(Step::Read));
+            }
         }
         Ok(collected)
     }
@@ -260,7 +267,8 @@ impl Transfer {
         .await
     }
 
-    /// Uploads manifests in the given order.
+    /// Uploads manifests in the given order. `top` gets the destination's name, including its tag. The others
+    /// are uploaded by digest only.
     async fn push_manifests(
         &self,
         top: &Descriptor,
@@ -278,6 +286,7 @@ impl Transfer {
         Ok(())
     }
 
+    /// Copies a blob through the local content store, unless the destination has it or can mount it.
     async fn copy_blob(
         &self,
         from: RegistryImage<'_>,
@@ -286,6 +295,7 @@ impl Transfer {
     ) -> Result<(), TransferError> {
         let digest = blob.digest;
         let size = blob.size;
+        // Within one registry, a "mount" links the blob into the other repository without any transfer.
         let exists = self.client.blob_exists(to.name, &digest, to.credentials).await?
             || (from.name.registry() == to.name.registry()
                 && self.client.mount_blob(to.name, &digest, from.name.repository(), to.credentials).await?);

@@ -7,8 +7,8 @@ use rustix::io::Errno;
 
 use crate::filesystem::entries::{file_type, stat_entry};
 
-/// Opens the directory at `path` below `root`. As with `openat2`, a link is the error `LOOP`. `..` is the
-/// error `XDEV`.
+/// Opens the directory at `path` below `root`, one component at a time. The errors imitate `openat2`: `LOOP`
+/// if a component is a symbolic link, and `XDEV` if it is `..`.
 pub(crate) fn open_directory_beneath(root: &OwnedFd, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut directory = openat(root, ".", flags, Mode::empty())?;
@@ -16,7 +16,8 @@ pub(crate) fn open_directory_beneath(root: &OwnedFd, path: &[u8], flags: OFlags)
         if name == b".." {
             return Err(Errno::XDEV);
         }
-        // Systems differ in their error for a link.
+        // With `NOFOLLOW`, systems return different errors for a link. So after an error, the entry is
+        // inspected, and a link always gives `LOOP`.
         directory = openat(&directory, name, flags, Mode::empty()).map_err(|error| {
             let found = stat_entry(&directory, name).ok().flatten();
             if found.is_some_and(|stat| file_type(&stat) == FileType::Symlink) { Errno::LOOP } else { error }

@@ -12,7 +12,8 @@ use rustix::io::Errno;
 use rustix::path::Arg;
 use tempfile::TempDir;
 
-/// Maximum depth that is emptied in place. Deeper directories are moved to the top first.
+/// Maximum depth of the recursion. A deeper directory is renamed into the top directory, and removed from
+/// there in a later round.
 const MAX_DEPTH: usize = 64;
 
 /// Removes a directory and everything in it, regardless of its depth. Links are not followed, and mounts are
@@ -26,9 +27,9 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     let mut moved = 0;
     // Each round removes the upper levels, and moves deeper directories to the top for the next round.
     loop {
-        let before = moved;
+        let moved_before = moved;
         empty_directory(top.as_fd(), open(&top, c".")?, 0, &mut moved)?;
-        if moved == before {
+        if moved == moved_before {
             break;
         }
     }
@@ -46,9 +47,10 @@ fn open(at: impl AsFd, name: impl Arg) -> Result<OwnedFd, Errno> {
 fn open_in_same_mount(at: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match openat2(at, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
-        // This is also the error of `rmdir` for a mount point.
+        // The directory is a mount point. `rmdir` reports that as `BUSY`, so the same error is returned.
         Err(Errno::XDEV) => Err(Errno::BUSY),
-        // The client also runs on kernels before Linux 5.6, and mounts nothing.
+        // Kernels before Linux 5.6 lack `openat2`. Only the client `wharf` runs on them. It mounts nothing,
+        // so a plain open is safe.
         Err(Errno::NOSYS) => open(at, name),
         opened => opened,
     }
@@ -58,7 +60,8 @@ fn open_in_same_mount(at: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<Owned
 #[cfg(not(target_os = "linux"))]
 use self::open as open_in_same_mount;
 
-/// Empties `directory`. Directories that are too deep are moved to `top` and counted in `moved`.
+/// Empties `directory`, which is `depth` levels below `top`. Directories that are too deep are moved to
+/// `top`, and each move increases `moved`.
 fn empty_directory(
     top: BorrowedFd<'_>,
     directory: OwnedFd,
@@ -76,7 +79,8 @@ fn empty_directory(
         if entry.file_type() != FileType::Directory {
             match unlinkat(directory, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => continue,
-                // Some file systems do not report the file type in directory listings.
+                // Some file systems do not report the file type in directory listings. The entry is a
+                // directory after all, and is handled below.
                 Err(Errno::ISDIR) => {}
                 Err(error) => return Err(error),
             }

@@ -26,8 +26,9 @@ pub(crate) fn open_resolved(
     path.into_with_c_str(|path| {
         let path = if path.is_empty() { c"." } else { path };
         loop {
-            // `openat2` returns EAGAIN for paths with `..` if any file on the machine was moved or mounted at
-            // the same time.
+            // For a path with `..`, `openat2` returns EAGAIN if anything on the machine was renamed or
+            // mounted during the call, because it then cannot rule out an escape. The call is simply
+            // repeated.
             match openat2(root, path, flags, Mode::empty(), resolve) {
                 Err(Errno::AGAIN) => {}
                 opened => return opened,

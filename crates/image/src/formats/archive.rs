@@ -20,9 +20,10 @@ use crate::formats::archive::pax::Pax;
 const BLOCK_SIZE: u64 = 512;
 /// Maximum size of one extension header (long name, PAX records), in bytes.
 const MAX_EXTENSION_SIZE: u64 = 1024 * 1024;
-/// Positions of the numbers in a header, except for the checksum: mode, owner, group, size, time, and the
-/// device's major and minor number.
-const NUMBERS: [Range<usize>; 7] = [100..108, 108..116, 116..124, 124..136, 136..148, 329..337, 337..345];
+/// Byte ranges of the numeric fields in a header, except for the checksum: mode, owner, group, size, time,
+/// and the device's major and minor number.
+const NUMERIC_FIELDS: [Range<usize>; 7] =
+    [100..108, 108..116, 116..124, 124..136, 136..148, 329..337, 337..345];
 /// Maximum length of a name in bytes, the same as Linux's `PATH_MAX`.
 const MAX_NAME_LENGTH: usize = 4096;
 
@@ -108,19 +109,17 @@ impl<R: Read> ArchiveReader<R> {
         ArchiveReader { inner, unread_bytes: 0, padding: 0, last_name: String::new(), is_finished: false }
     }
 
-    /// Returns the next entry, skipping unread data of the previous one.
+    /// Returns the next entry, skipping unread data of the previous one. An entry's own header can be
+    /// preceded by extension headers, which override its fields. The loop collects these until it reaches the
+    /// entry's header.
     pub(crate) fn next_entry(&mut self) -> Result<Option<Entry>, ArchiveError> {
         let mut pax = Pax::default();
         let mut long_name: Option<Vec<u8>> = None;
         let mut long_link: Option<Vec<u8>> = None;
         while !self.is_finished {
-            self.skip(self.unread_bytes)?;
-            // Some writers, such as the client of `docker build -f -`, omit the padding after the last entry.
-            let mut padding = (&mut self.inner).take(self.padding);
-            io::copy(&mut padding, &mut io::sink()).map_err(ArchiveError::Read)?;
-            self.unread_bytes = 0;
-            self.padding = 0;
+            self.skip_to_next_header()?;
             let mut header = tar::Header::new_old();
+            // The archive ends with a block of zeros, or with the end of the input.
             if !self.read_block(header.as_mut_bytes())? || header.as_bytes().iter().all(|b| *b == 0) {
                 self.is_finished = true;
                 break;
@@ -133,13 +132,14 @@ impl<R: Read> ArchiveReader<R> {
             fill_empty_numbers(&mut header);
             let size = self.parse_field(header.entry_size(), "size")?;
             match header.entry_type().as_byte() {
+                // PAX records for the next entry.
                 b'x' => {
                     pax = Pax::parse(&self.read_extension(size)?)
                         .map_err(|what| self.malformed(what.to_string()))?;
                 }
-                // A global header sets defaults for all entries. These headers never contain fields that are
-                // used here.
+                // Global PAX records, which set defaults for all entries. They are ignored.
                 b'g' => drop(self.read_extension(size)?),
+                // GNU's long name (`L`) and long link target (`K`) for the next entry.
                 b'L' => long_name = Some(truncate_at_nul(self.read_extension(size)?)),
                 b'K' => long_link = Some(truncate_at_nul(self.read_extension(size)?)),
                 _ => return self.parse_entry(&header, size, pax, long_name, long_link).map(Some),
@@ -148,12 +148,24 @@ impl<R: Read> ArchiveReader<R> {
         Ok(None)
     }
 
-    /// Creates an entry from its header and from the extension headers before it: PAX records, and GNU's long
-    /// names. `size` is the size in the header.
+    /// Skips the unread data of the current entry, and the padding after it.
+    fn skip_to_next_header(&mut self) -> Result<(), ArchiveError> {
+        self.skip(self.unread_bytes)?;
+        // Some writers, such as the client of `docker build -f -`, omit the padding after the last entry. So
+        // missing padding is no error, unlike in `skip`.
+        let mut padding = (&mut self.inner).take(self.padding);
+        io::copy(&mut padding, &mut io::sink()).map_err(ArchiveError::Read)?;
+        self.unread_bytes = 0;
+        self.padding = 0;
+        Ok(())
+    }
+
+    /// Creates an entry from its header and from the extension headers before it. For each field, a PAX
+    /// record has priority over GNU's long names, and these have priority over the header.
     fn parse_entry(
         &mut self,
         header: &tar::Header,
-        size: u64,
+        size_in_header: u64,
         mut pax: Pax,
         long_name: Option<Vec<u8>>,
         long_link: Option<Vec<u8>>,
@@ -174,30 +186,17 @@ impl<R: Read> ArchiveReader<R> {
         if path.len() > MAX_NAME_LENGTH || link.len() > MAX_NAME_LENGTH {
             return Err(self.malformed("a name is longer than 4096 bytes"));
         }
-        // Old archives mark a directory only by a slash at the end of its name. Type `7` is a contiguous
-        // file, and `S` a sparse file.
-        let kind = match header.entry_type().as_byte() {
-            0 | b'0' | b'7' if path.ends_with(b"/") => EntryKind::Directory,
-            0 | b'0' | b'7' | b'S' => EntryKind::File,
-            b'1' => EntryKind::HardLink,
-            b'2' => EntryKind::Symlink,
-            b'3' => EntryKind::CharDevice,
-            b'4' => EntryKind::BlockDevice,
-            b'5' => EntryKind::Directory,
-            b'6' => EntryKind::Fifo,
-            other => {
-                return Err(
-                    self.malformed(format!("entries of type {:?} are not supported", char::from(other)))
-                );
-            }
-        };
-        // Only files have data; some writers set a size on other entries as well.
-        let stored_size = if kind == EntryKind::File { pax.size.unwrap_or(size) } else { 0 };
+        let kind = self.parse_kind(header, &path)?;
+        // Number of data bytes that follow in the archive. Only files have data, although some writers set a
+        // size on other entries as well.
+        let stored_size = if kind == EntryKind::File { pax.size.unwrap_or(size_in_header) } else { 0 };
         if stored_size > i64::MAX as u64 {
             return Err(self.malformed("a file's size is out of range"));
         }
         self.unread_bytes = stored_size;
         self.padding = stored_size.next_multiple_of(BLOCK_SIZE) - stored_size;
+        // A sparse file is stored without its holes, so its real size and the positions of its data come from
+        // a separate map. The map has GNU's old format (type `S`) or a PAX format.
         let (size, segments) = if header.entry_type().as_byte() == b'S' {
             let gnu = header.as_gnu().ok_or_else(|| self.malformed("a sparse file without a GNU header"))?;
             self.read_gnu_sparse_map(gnu)?
@@ -208,6 +207,7 @@ impl<R: Read> ArchiveReader<R> {
         };
         let uid = self.parse_id(pax.uid.map_or_else(|| header.uid(), Ok), "uid")?;
         let gid = self.parse_id(pax.gid.map_or_else(|| header.gid(), Ok), "gid")?;
+        // The header has whole seconds only. If they are invalid, the time is 0.
         let (mtime, mtime_nanos) = pax
             .mtime
             .unwrap_or_else(|| (header.mtime().ok().and_then(|t| t.try_into().ok()).unwrap_or(0), 0));
@@ -222,6 +222,25 @@ impl<R: Read> ArchiveReader<R> {
         let mode = self.parse_field(header.mode(), "mode")? & 0o7777;
         let xattrs = pax.xattrs;
         Ok(Entry { path, link, kind, mode, uid, gid, mtime, mtime_nanos, device, xattrs, size, segments })
+    }
+
+    /// Returns the kind of the entry with this header and path.
+    fn parse_kind(&self, header: &tar::Header, path: &[u8]) -> Result<EntryKind, ArchiveError> {
+        // The types NUL and `0` are regular files, `7` is a contiguous file, and `S` a sparse file.
+        match header.entry_type().as_byte() {
+            // Old archives mark a directory only by a slash at the end of its name.
+            0 | b'0' | b'7' if path.ends_with(b"/") => Ok(EntryKind::Directory),
+            0 | b'0' | b'7' | b'S' => Ok(EntryKind::File),
+            b'1' => Ok(EntryKind::HardLink),
+            b'2' => Ok(EntryKind::Symlink),
+            b'3' => Ok(EntryKind::CharDevice),
+            b'4' => Ok(EntryKind::BlockDevice),
+            b'5' => Ok(EntryKind::Directory),
+            b'6' => Ok(EntryKind::Fifo),
+            other => {
+                Err(self.malformed(format!("entries of type {:?} are not supported", char::from(other))))
+            }
+        }
     }
 
     /// Passes the current entry's data to `sink` in pieces, each with its offset in the file. The inner
@@ -318,10 +337,11 @@ impl<R: Read> ArchiveReader<R> {
     }
 }
 
-/// Replaces empty numbers by 0, as Docker does. Some writers set only the fields that they need.
+/// Fills numeric fields that are blank with zeros, as Docker does. Some writers set only the fields that they
+/// need.
 fn fill_empty_numbers(header: &mut tar::Header) {
     let bytes = header.as_mut_bytes();
-    for position in NUMBERS {
+    for position in NUMERIC_FIELDS {
         let number = &mut bytes[position];
         if number.iter().all(|byte| matches!(byte, 0 | b' ')) {
             number.fill(b'0');
@@ -341,7 +361,8 @@ fn truncate_at_nul(mut bytes: Vec<u8>) -> Vec<u8> {
 pub(crate) fn has_valid_checksum(header: &tar::Header) -> bool {
     let bytes = header.as_bytes();
     let counted = || bytes[..148].iter().chain(&bytes[156..]);
-    let unsigned: u32 = counted().map(|b| u32::from(*b)).sum::<u32>() + 8 * 32;
-    let signed: i32 = counted().map(|b| i32::from(*b as i8)).sum::<i32>() + 8 * 32;
+    let eight_spaces = 8 * u16::from(b' ');
+    let unsigned = counted().map(|b| u32::from(*b)).sum::<u32>() + u32::from(eight_spaces);
+    let signed = counted().map(|b| i32::from(*b as i8)).sum::<i32>() + i32::from(eight_spaces);
     header.cksum().is_ok_and(|sum| sum == unsigned || i64::from(sum) == i64::from(signed))
 }

@@ -25,13 +25,21 @@ struct PullKey {
     policy: PullPolicy,
     /// Fingerprint of the credentials, so that the key contains no password.
     credentials: Option<Digest>,
-    /// Set for a pull through the node's own Docker socket, which must not benefit from the cluster's logins.
+    /// Set for a pull that a local user requests through the node's own Docker socket. Such a pull may not
+    /// use the registry logins of the cluster, so it must not join a pull that does.
     is_for_machine_users: bool,
 }
 
 /// Running pulls. They are driven by their callers, and are cancelled when no caller is left.
 #[derive(Default)]
-pub(crate) struct ActivePulls(Mutex<HashMap<PullKey, (WeakPull, Listeners)>>);
+pub(crate) struct ActivePulls(Mutex<HashMap<PullKey, ActivePull>>);
+
+struct ActivePull {
+    /// Weak reference, so that this entry does not keep the pull alive.
+    future: WeakPull,
+    /// Receivers of the pull's progress. Each caller that joins can add one.
+    listeners: Listeners,
+}
 
 impl Images {
     /// Returns the running pull of this image, or starts one.
@@ -49,12 +57,13 @@ impl Images {
             is_for_machine_users: self.is_for_machine_users(),
         };
         let mut active_pulls = self.inner.active_pulls.0.lock();
-        active_pulls.retain(|_, (shared, _)| shared.upgrade().is_some());
-        if let Some((shared, listeners)) = active_pulls.get(&key)
-            && let Some(shared) = shared.upgrade()
+        // Removes the pulls that have ended or were cancelled.
+        active_pulls.retain(|_, active| active.future.upgrade().is_some());
+        if let Some(active) = active_pulls.get(&key)
+            && let Some(shared) = active.future.upgrade()
         {
             if let Some(listener) = &options.progress {
-                listeners.add(listener.clone());
+                active.listeners.add(listener.clone());
             }
             return shared;
         }
@@ -74,14 +83,16 @@ impl Images {
                 .neighbours
                 .clone()
                 .map(|neighbours| self.inner.sharing_pulls.add(name.clone(), neighbours)),
+            // A name with a digest needs no resolving.
             target: Mutex::new(name.digest().copied()),
             registry_error: None,
         };
-        // With other policies, no usable local image exists at this point, so its tag need not be checked.
+        // Only with `Always` can a usable local image exist here, whose tag has to be checked. With other
+        // policies, `Images::pull` has returned that image already.
         let check_tag = options.policy == PullPolicy::Always;
         let shared = async move { pull.run(check_tag).await }.boxed().shared();
-        if let Some(weak) = shared.downgrade() {
-            active_pulls.insert(key, (weak, listeners));
+        if let Some(future) = shared.downgrade() {
+            active_pulls.insert(key, ActivePull { future, listeners });
         }
         shared
     }

@@ -17,18 +17,22 @@ use crate::formats::reference::ImageName;
 use crate::registry::{FetchedManifest, RegistryError};
 
 impl Pull {
-    /// Downloads a manifest or an index. `index` is the digest that the image's name refers to, if `name` is
-    /// an entry of it.
+    /// Downloads the manifest or index that `name` refers to. If that document is an entry of an index,
+    /// `target` is the digest that the pulled image's name resolves to. `None` means that the document is
+    /// itself that target.
     pub(super) async fn fetch_manifest(
         &self,
         name: &ImageName,
-        index: Option<Digest>,
+        target: Option<Digest>,
     ) -> PullResult<FetchedManifest> {
+        // Neighbours are asked only if the registry has failed, and they can only be asked for a digest.
         let (Some(error), Some(&digest)) = (&self.registry_error, name.digest()) else {
             return Ok(self.images.registry().fetch_manifest(name, self.credentials.as_ref()).await?);
         };
-        let bytes = self.ask_neighbours(index.unwrap_or(digest), digest, digest).await;
+        // A manifest belongs to itself, so its digest is passed twice.
+        let bytes = self.ask_neighbours(target.unwrap_or(digest), digest, digest).await;
         let bytes = bytes.map_err(|failures| failures.into_error(error.clone()))?;
+        // Neighbours send no media type, so it is taken from the document.
         let document = Document::parse(&bytes, None)
             .map_err(|cause| RegistryError::BadManifest { name: self.name.familiar(), cause })?;
         let descriptor = Descriptor::new(document.media_type(), digest, bytes.len() as u64);
@@ -77,6 +81,8 @@ impl Pull {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     tracing::warn!(node = neighbour.name, %digest, %error, "a neighbour has not delivered a document");
+                    // `receive_document` uses this kind for a digest mismatch. The neighbour then checks its
+                    // copy.
                     if error.kind() == io::ErrorKind::InvalidData {
                         neighbours.report_damage(digest).await;
                     }
@@ -88,6 +94,8 @@ impl Pull {
     }
 }
 
+/// Collects the bytes that a neighbour sends, and verifies their digest. A mismatch is an error of the kind
+/// `InvalidData`. In the messages, "it" is the neighbour.
 async fn receive_document(mut chunks: BlobChunks, digest: Digest) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.try_next().await? {

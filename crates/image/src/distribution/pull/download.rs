@@ -3,8 +3,8 @@
 //!
 //! The bytes go into an `Ingest`, a resumable partial blob of the content store. The download tries
 //! neighbours (other nodes that have the layer) first, and then the registry. Each source continues at the
-//! offset where the previous source has stopped. The digest is verified at the end; after a mismatch, the
-//! download starts again.
+//! offset where the previous source has stopped. Committing the ingest verifies the digest. After a mismatch,
+//! the bytes are discarded, and the download starts again.
 
 use std::io;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ pub(super) struct Download {
     pub layer: Descriptor,
     pub credentials: Option<Credentials>,
     pub listeners: Listeners,
+    /// Present if the pull uses neighbours.
     pub sharing: Option<LayerSharing>,
 }
 
@@ -39,9 +40,19 @@ pub(super) struct LayerSharing {
     pub pull: Arc<SharingPull>,
     /// Digest that the image's name refers to.
     pub target: Digest,
+    /// Digest of the manifest that lists the layers.
     pub manifest: Digest,
-    /// Set if the registry is not to be asked again.
+    /// Set if the registry has failed already. It is not asked again, so only neighbours can supply the
+    /// layers.
     pub registry_error: Option<RegistryError>,
+}
+
+/// Result of a transfer from one neighbour.
+enum Received {
+    /// The blob has its full size. Its digest is not verified yet.
+    Everything,
+    /// The transfer has ended early, for this reason.
+    Interrupted(io::Error),
 }
 
 impl Download {
@@ -58,14 +69,17 @@ impl Download {
             return Ok(());
         }
         let _permit = inner.download_permits.acquire().await.map_err(|_| PullError::Stopped)?;
-        // Announce the download to neighbours only after taking the permit, so that no node waits for a
-        // download that is still queued.
+        // `start_ingest` lets neighbours read this download. It comes after taking the permit, so that no
+        // node waits for a download that is still queued.
         let ingest = self.start_ingest().await;
         self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         let _ = started.send(ingest.reader());
         let Some(sharing) = &self.sharing else { return self.fetch_from_registry(ingest).await };
         let mut failures = NeighbourFailures::default();
-        if let Some(ingest) = self.fetch_from_neighbours(sharing, ingest, &mut failures).await? {
+        let unfinished = self.fetch_from_neighbours(sharing, ingest, &mut failures).await?;
+        if let Some(ingest) = unfinished {
+            // No neighbour has delivered the whole blob. The rest comes from the registry, unless that has
+            // failed already.
             if let Some(error) = &sharing.registry_error {
                 ingest.stop().await;
                 return Err(failures.into_error(error.clone()));
@@ -76,6 +90,8 @@ impl Download {
         Ok(())
     }
 
+    /// Opens the partial blob of the layer, which can contain the bytes of an earlier attempt. If the pull
+    /// uses neighbours, they can read it from now on.
     async fn start_ingest(&self) -> Ingest {
         let ingest = self.images.inner.content.ingest(self.layer.digest, self.layer.size).await;
         if let (Some(sharing), Some(reader)) = (&self.sharing, ingest.reader()) {
@@ -84,8 +100,12 @@ impl Download {
         ingest
     }
 
-    /// Tries one neighbour after the other, each where the previous one has stopped. Returns the unfinished
-    /// blob if none is left.
+    /// Tries one neighbour after the other, each from the offset where the previous one has stopped. Adds
+    /// their errors to `failures`. Returns:
+    ///
+    /// * `Ok(None)` if the blob is complete and committed
+    /// * `Ok(Some(ingest))` with the unfinished blob if no neighbour is left
+    /// * an error if the local content store fails
     async fn fetch_from_neighbours(
         &self,
         sharing: &LayerSharing,
@@ -107,19 +127,24 @@ impl Download {
             let Some((neighbour, chunks)) = sharing.pull.neighbours.open(&request).await else {
                 return Ok(Some(ingest));
             };
-            let interruption = self.receive(chunks, &mut ingest).await;
-            let error = match interruption.map_err(|cause| self.convert_error(cause))? {
-                Some(error) => error.to_string(),
-                None => match ingest.commit().await {
+            let received =
+                self.receive(chunks, &mut ingest).await.map_err(|cause| self.convert_error(cause))?;
+            // Every branch that does not leave this iteration yields the reason why the neighbour has failed.
+            let error = match received {
+                Received::Interrupted(error) => error.to_string(),
+                Received::Everything => match ingest.commit().await {
                     Ok(()) => {
                         tracing::info!(node = neighbour.name, relayed = neighbour.is_relayed, %layer, "got a layer from a neighbour");
                         return Ok(None);
                     }
                     Err(ContentError::DigestMismatch(mismatch)) => {
+                        // The failed commit has discarded the bytes, so the download needs a new ingest.
                         ingest = self.start_ingest().await;
-                        if request.offset > 0 && ingest.received() == 0 {
-                            // The wrong bytes may have come from an earlier source, so retry from the start
-                            // without blaming this neighbour.
+                        let had_earlier_source = request.offset > 0;
+                        if had_earlier_source && ingest.received() == 0 {
+                            // The wrong bytes may have come from the earlier source, so this neighbour is not
+                            // blamed. The retry starts at offset 0, so a further mismatch has only one
+                            // source.
                             continue;
                         }
                         sharing.pull.neighbours.report_damage(layer).await;
@@ -134,38 +159,37 @@ impl Download {
         }
     }
 
-    /// Writes what a neighbour sends. Returns the reason if the blob is still incomplete.
-    async fn receive(
-        &self,
-        mut chunks: BlobChunks,
-        ingest: &mut Ingest,
-    ) -> Result<Option<io::Error>, ContentError> {
+    /// Writes the bytes that a neighbour sends to the ingest. Fails only if they cannot be written. In the
+    /// messages, "it" is the neighbour.
+    async fn receive(&self, mut chunks: BlobChunks, ingest: &mut Ingest) -> Result<Received, ContentError> {
         let Descriptor { digest, size, .. } = self.layer;
         while ingest.received() < size {
             match chunks.next().await {
                 Some(Ok(chunk)) if ingest.received() + chunk.len() as u64 <= size => {
                     ingest.write(chunk).await?;
                 }
-                Some(Ok(_)) => return Ok(Some(io::Error::other("it has sent too much"))),
-                Some(Err(error)) => return Ok(Some(error)),
-                None => return Ok(Some(io::Error::other("it has ended the transfer"))),
+                Some(Ok(_)) => return Ok(Received::Interrupted(io::Error::other("it has sent too much"))),
+                Some(Err(error)) => return Ok(Received::Interrupted(error)),
+                None => return Ok(Received::Interrupted(io::Error::other("it has ended the transfer"))),
             }
             self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         }
-        Ok(None)
+        Ok(Received::Everything)
     }
 
+    /// Downloads the rest of the blob from the registry. If a resumed download ends with a wrong digest, it
+    /// is repeated once from the start.
     async fn fetch_from_registry(&self, ingest: Ingest) -> PullResult<()> {
-        let resumed = ingest.received();
-        match self.fetch(ingest).await {
-            // A neighbour has sent wrong bytes, or the partial download of a previous process was not
-            // completely synced to disk. The reader that the caller got fails too, and the caller unpacks the
-            // layer again when the download is complete.
+        let is_resumed = ingest.received() > 0;
+        match self.fetch_from_registry_once(ingest).await {
+            // The earlier bytes may be wrong: a neighbour has sent them, or a previous process has not synced
+            // them to disk. The reader that `run` has sent to its caller fails too, so `layers.rs` unpacks
+            // the layer again when the download is complete.
             Err(PullError::Layer { cause, .. })
-                if resumed > 0 && matches!(*cause, ContentError::DigestMismatch(_)) =>
+                if is_resumed && matches!(*cause, ContentError::DigestMismatch(_)) =>
             {
                 tracing::info!(layer = %self.layer.digest, "the partial download is corrupt; restarting the download");
-                self.fetch(self.start_ingest().await).await
+                self.fetch_from_registry_once(self.start_ingest().await).await
             }
             outcome => outcome,
         }
@@ -175,8 +199,11 @@ impl Download {
         PullError::Layer { layer: self.layer.digest, cause: Box::new(cause) }
     }
 
-    /// Returns whether the blob exists. If its size differs, either the file is corrupt and is removed, or
-    /// the manifest is wrong.
+    /// Returns whether the blob is in the content store. If the stored size differs from the size in the
+    /// manifest, there are two cases:
+    ///
+    /// * The file does not match its digest. It is removed, and the result is false.
+    /// * The file matches its digest, so the manifest is wrong. That is an error.
     async fn is_present(&self) -> PullResult<bool> {
         let Descriptor { digest, size, .. } = self.layer;
         let stored_size = self.images.run_blocking(move |inner| match inner.content.size(&digest)? {
@@ -196,7 +223,7 @@ impl Download {
         }
     }
 
-    async fn fetch(&self, ingest: Ingest) -> PullResult<()> {
+    async fn fetch_from_registry_once(&self, ingest: Ingest) -> PullResult<()> {
         let Descriptor { digest, size, .. } = self.layer;
         let on_progress = |done| self.listeners.layer(digest, LayerPhase::Downloading, done, size);
         let registry = self.images.registry();

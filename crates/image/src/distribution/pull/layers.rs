@@ -8,7 +8,8 @@
 //! * It is committed, or reads files of lower layers, only after the layer below is `Done`.
 //!
 //! A *diff ID* is the digest of a layer's uncompressed archive. A *chain ID* identifies a layer together with
-//! all layers below it; unpacked layers are stored under it.
+//! all layers below it. Unpacked layers are stored under their chain IDs, in a store that is called
+//! `snapshots`. Clients have no such store, and only download the blobs.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -52,7 +53,7 @@ impl Pull {
         pinned: &Arc<PinGuard>,
     ) -> PullResult<()> {
         let threads = TaskTracker::new();
-        let mut below = None;
+        let mut stage_below = None;
         let mut fetches = Vec::with_capacity(layers.len());
         for (i, layer) in layers.iter().enumerate() {
             let (stage, stage_receiver) = watch::channel(LayerStage::Waiting);
@@ -61,12 +62,13 @@ impl Pull {
                 layer: layer.clone(),
                 diff_id: diff_ids[i],
                 chain_ids: chain_ids[..=i].to_vec(),
-                // The next layer in this loop waits for this layer.
-                below: below.replace(stage_receiver),
+                below: stage_below.take(),
                 _pinned: pinned.clone(),
                 listeners: self.listeners.clone(),
                 threads: threads.clone(),
             };
+            // The next layer in this loop waits for this layer.
+            stage_below = Some(stage_receiver);
             let is_unpacked = self.images.has_layer(&chain_ids[i]);
             fetches.push(self.fetch_layer(job, sharing, stage, is_unpacked));
         }
@@ -90,45 +92,59 @@ impl Pull {
         if is_unpacked {
             self.listeners.layer(digest, LayerPhase::AlreadyPresent, size, size);
         } else {
-            let download = Download {
-                images: self.images.clone(),
-                name: self.source.clone(),
-                layer: job.layer.clone(),
-                credentials: self.credentials.clone(),
-                listeners: self.listeners.clone(),
-                sharing: sharing.cloned(),
-            };
-            // Receives a reader of the running download, or `None` if the blob exists already.
-            let (start_sender, started) = oneshot::channel();
-            let download =
-                AbortOnDropHandle::new(tokio::spawn(async move { download.run(start_sender).await }));
-            let completed = async { download.await.unwrap_or(Err(PullError::Stopped)) };
-            match started.await {
-                Ok(Some(partial_blob)) if self.inner().snapshots.is_some() => {
-                    let permit = job.acquire_permit(&stage).await?;
-                    let first_attempt = job.run(permit.clone(), LayerSource::Downloading(partial_blob));
-                    let (first_attempt, completed) = futures::join!(first_attempt, completed);
-                    completed?;
-                    if let Err(error) = first_attempt {
-                        // The first attempt also fails if the download was restarted while the layer was
-                        // unpacked. If the error has another cause, the second attempt fails with the same
-                        // error.
-                        tracing::debug!(layer = %digest, %error, "unpacking the complete layer again");
-                        job.run(permit, LayerSource::Stored).await?;
-                    }
-                }
-                _ => {
-                    // The blob was complete already, the download has failed, or layers are not unpacked
-                    // here.
-                    completed.await?;
-                    if self.inner().snapshots.is_some() {
-                        job.run(job.acquire_permit(&stage).await?, LayerSource::Stored).await?;
-                    }
-                }
-            }
+            self.download_and_unpack(&job, sharing, &stage).await?;
         }
         stage.send_replace(LayerStage::Done);
         self.listeners.layer(digest, LayerPhase::Done, size, size);
+        Ok(())
+    }
+
+    /// Downloads the blob of a layer in a Tokio task. If this machine unpacks layers, the blob is unpacked
+    /// while it arrives, or from the content store if it is there already.
+    async fn download_and_unpack(
+        &self,
+        job: &UnpackJob,
+        sharing: Option<&LayerSharing>,
+        stage: &watch::Sender<LayerStage>,
+    ) -> PullResult<()> {
+        let digest = job.layer.digest;
+        let unpacks_layers = self.inner().snapshots.is_some();
+        let download = Download {
+            images: self.images.clone(),
+            name: self.source.clone(),
+            layer: job.layer.clone(),
+            credentials: self.credentials.clone(),
+            listeners: self.listeners.clone(),
+            sharing: sharing.cloned(),
+        };
+        // Receives a reader of the running download, or `None` if the blob exists already.
+        let (start_sender, started) = oneshot::channel();
+        let download_task =
+            AbortOnDropHandle::new(tokio::spawn(async move { download.run(start_sender).await }));
+        let download_end = async { download_task.await.unwrap_or(Err(PullError::Stopped)) };
+        match started.await {
+            Ok(Some(partial_blob)) if unpacks_layers => {
+                let permit = job.acquire_permit(stage).await?;
+                let unpacking = job.run(permit.clone(), LayerSource::Downloading(partial_blob));
+                let (unpack_result, download_result) = futures::join!(unpacking, download_end);
+                // A failed download also makes the unpacking fail, so its error is reported first.
+                download_result?;
+                if let Err(error) = unpack_result {
+                    // Unpacking also fails if the download was restarted meanwhile, so it is repeated with
+                    // the complete blob. If the error has another cause, the second attempt reports it again.
+                    tracing::debug!(layer = %digest, %error, "unpacking the complete layer again");
+                    job.run(permit, LayerSource::Stored).await?;
+                }
+            }
+            // The blob was complete already, the download has failed before its start, or this machine does
+            // not unpack layers.
+            _ => {
+                download_end.await?;
+                if unpacks_layers {
+                    job.run(job.acquire_permit(stage).await?, LayerSource::Stored).await?;
+                }
+            }
+        }
         Ok(())
     }
 }
@@ -158,13 +174,14 @@ struct UnpackJob {
     threads: TaskTracker,
 }
 
-/// Lock on a layer and permit to unpack it. The layer is unpacked only once, and the number of parallel
-/// unpacks is limited.
+/// Right to unpack a layer. It consists of the lock on the layer's chain ID, so that concurrent pulls unpack
+/// the layer only once, and one of the permits that limit the number of parallel unpacks.
 type UnpackPermit = Arc<(OwnedMutexGuard<()>, OwnedSemaphorePermit)>;
 
 impl UnpackJob {
-    /// Waits for the layer's lock and permit. Both are held until the layer is committed, because layers
-    /// above it may wait for it while they hold theirs.
+    /// Waits for the layer's lock and for an unpack permit, and then publishes the stage `Started`. Both are
+    /// held until the layer is committed. If the layer gave them up earlier, the layers above it could take
+    /// all permits and then wait for it forever.
     async fn acquire_permit(&self, stage: &watch::Sender<LayerStage>) -> PullResult<UnpackPermit> {
         let Some(chain_id) = self.chain_ids.last() else { return Err(PullError::Stopped) };
         let inner = &self.images.inner;
@@ -181,10 +198,10 @@ impl UnpackJob {
 
     /// Unpacks the layer on a separate thread, unless it is already unpacked.
     async fn run(&self, permit: UnpackPermit, source: LayerSource) -> PullResult<()> {
-        let Some((chain_id, below)) = self.chain_ids.split_last() else { return Ok(()) };
+        let Some((chain_id, lower_chain_ids)) = self.chain_ids.split_last() else { return Ok(()) };
         let job = self.clone();
         let chain_id = *chain_id;
-        let below = below.to_vec();
+        let lower_chain_ids = lower_chain_ids.to_vec();
         let runtime = Handle::current();
         // The thread owns the lock, the permit and the pins, because it continues even if its caller is
         // cancelled.
@@ -192,7 +209,7 @@ impl UnpackJob {
             let done = match &job.images.inner.snapshots {
                 #[cfg(target_os = "linux")]
                 Some(snapshots) if !snapshots.has_layer(&chain_id) => {
-                    job.unpack(snapshots, source, &chain_id, &below, &runtime)
+                    job.unpack(snapshots, source, &chain_id, &lower_chain_ids, &runtime)
                 }
                 _ => Ok(()),
             };
@@ -202,15 +219,15 @@ impl UnpackJob {
         thread.await.unwrap_or(Err(PullError::Stopped))
     }
 
-    /// Unpacks the layer and commits it as `chain_id`, after the layers with the chain IDs `below` are
-    /// committed.
+    /// Unpacks the layer into a temporary directory, and verifies its diff ID. When the layers with the
+    /// `lower_chain_ids` are committed, it commits the directory as `chain_id`. Blocks.
     #[cfg(target_os = "linux")]
     fn unpack(
         &self,
         snapshots: &Snapshots,
         source: LayerSource,
         chain_id: &Digest,
-        below: &[Digest],
+        lower_chain_ids: &[Digest],
         runtime: &Handle,
     ) -> PullResult<()> {
         let inner: &Inner = &self.images.inner;
@@ -225,16 +242,17 @@ impl UnpackJob {
             }
             Ok(())
         };
-        // Called when the first entry needs the layers below. Until then, this layer is unpacked in parallel
-        // with them.
+        // `unpack_over` calls this when an entry of the archive first needs the files of the layers below.
+        // Until then, this layer is unpacked in parallel with them.
         let find_directories = || -> Result<Vec<PathBuf>, UnpackError> {
             wait_for_layers_below()?;
-            snapshots.layer_paths(below).map_err(|e| match e {
+            snapshots.layer_paths(lower_chain_ids).map_err(|e| match e {
                 SnapshotError::Fs(e) => UnpackError::Fs(e),
                 e => UnpackError::BadArchive(e.to_string()),
             })
         };
-        let layers = LowerLayers { exist: !below.is_empty(), wait_for_directories: &find_directories };
+        let layers =
+            LowerLayers { exist: !lower_chain_ids.is_empty(), wait_for_directories: &find_directories };
         let staged = snapshots.stage_layer()?;
         let unpacked = match source {
             LayerSource::Stored => {
@@ -246,14 +264,17 @@ impl UnpackJob {
             LayerSource::Downloading(mut partial_blob) => {
                 let unpacked = unpack_over(&mut partial_blob, staged.path(), &layers, inner.unpack_limits);
                 let unpacked = unpacked.map_err(failed)?;
+                // The bytes were read before their digest was verified. So the result only counts if the
+                // download is committed afterwards.
                 if !partial_blob.wait_for_commit() {
                     return Err(PullError::Stopped);
                 }
                 unpacked
             }
         };
-        let expected = self.diff_id.expect(unpacked.diff_id);
-        expected.map_err(|cause| PullError::DiffId { layer: self.layer.digest, cause })?;
+        // `Digest::expect` compares two digests. It returns an error, and does not panic.
+        let comparison = self.diff_id.expect(unpacked.diff_id);
+        comparison.map_err(|cause| PullError::DiffId { layer: self.layer.digest, cause })?;
         wait_for_layers_below().map_err(failed)?;
         staged.commit(chain_id)?;
         Ok(())
@@ -262,8 +283,8 @@ impl UnpackJob {
 
 impl Images {
     /// Unpacks a layer whose blob is in the content store over the layers below it, unless it is already
-    /// unpacked. `chain_ids` holds the chain IDs of the layers up to this layer. Does nothing if these images
-    /// are only stored and never unpacked.
+    /// unpacked. `chain_ids` holds the chain IDs of the layers up to this layer. Does nothing on a client,
+    /// which never unpacks layers.
     pub(crate) async fn unpack(
         &self,
         layer: &Descriptor,

@@ -71,7 +71,8 @@ impl Pax {
     }
 }
 
-/// Splits off the first record: its key, its value and the remaining bytes.
+/// Splits off the first record, and returns its key, its value and the remaining bytes. For example,
+/// `12 uid=1000\nREST` gives `uid`, `1000` and `REST`.
 fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     // The length is followed by a space. No record is so long that its length has more than 19 digits.
     let space = bytes.iter().take(20).position(|b| *b == b' ')?;
@@ -90,6 +91,7 @@ fn parse_name(value: &[u8]) -> Result<Option<Vec<u8>>> {
     Ok((!value.is_empty()).then(|| value.to_vec()))
 }
 
+/// Parses a decimal number without a sign. An empty value means that the header does not set the number.
 fn parse_number(value: &[u8]) -> Result<Option<u64>> {
     if value.is_empty() {
         return Ok(None);
@@ -106,8 +108,9 @@ fn parse_time(value: &[u8]) -> Option<(i64, u32)> {
     if !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+    // Pads or cuts the fraction to nine digits: `25` gives `250000000`.
     let nanos: u32 = format!("{fraction:0<9.9}").parse().ok()?;
-    // -1.25 is 1.25 s before 1970: the kernel counts nanoseconds forward from the whole second below.
+    // The kernel counts nanoseconds forward from the whole second below, so -1.25 s is -2 s + 0.75 s.
     if whole.starts_with('-') && nanos > 0 {
         Some((seconds.checked_sub(1)?, 1_000_000_000 - nanos))
     } else {
