@@ -1,4 +1,12 @@
-//! Main interface of this crate: a directory of images that can be pulled, pushed, imported and run.
+//! Main interface of this crate: a directory of images that can be pulled, pushed, imported and run. Other
+//! modules add further methods to [`Images`].
+//!
+//! The directory has three stores:
+//!
+//! * `content`: blobs, by their digests
+//! * `images`: one *record* for each image name, which says what the name refers to
+//! * `snapshots`: unpacked layers, and the root filesystems of containers. A *snapshot* here is such a root
+//!   filesystem. Only agents have this store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,15 +118,16 @@ impl std::ops::AddAssign for GarbageStats {
 #[derive(Clone)]
 pub struct Images {
     pub(crate) inner: Arc<Inner>,
-    /// Replaces the shared registry client for users of the node's own Docker socket, who have no permissions
-    /// in the cluster.
+    /// Set by [`Images::for_machine_users`]. These clients are then used instead of `inner.registry`.
     user_clients: Option<UserClients>,
 }
 
 /// Registry clients without the cluster's logins.
 #[derive(Clone)]
 struct UserClients {
+    /// Sends the node's client certificate.
     pull: RegistryClient,
+    /// Sends no client certificate.
     push: RegistryClient,
 }
 
@@ -134,22 +143,26 @@ pub(crate) struct Inner {
     pub unpack_limits: UnpackLimits,
     pub download_permits: Semaphore,
     pub pull_permits: Semaphore,
-    /// One permit for each processor, but at most four, and one more for each possible download. Unpacking
-    /// holds a permit while it waits for a download, and other layers can be unpacked meanwhile.
+    /// Limits the number of layers that are unpacked at once. There is one permit for each processor, but at
+    /// most four. A layer that is unpacked during its download mostly waits, so there is also one extra
+    /// permit for each download that can run.
     pub unpack_permits: Arc<Semaphore>,
     /// Locks for downloading a blob, by its digest.
     pub blob_locks: KeyedLocks<Digest>,
-    /// Locks for unpacking a layer, by its chain ID.
+    /// Locks for unpacking a layer, by its chain ID, which identifies it together with all layers below it.
     pub layer_locks: KeyedLocks<Digest>,
+    /// Cache of the sizes of unpacked layers.
     pub layer_sizes: LayerSizes,
+    /// Running pulls, which later requests for the same image join.
     pub active_pulls: ActivePulls,
+    /// Running pulls whose unfinished layers other nodes can read.
     pub sharing_pulls: SharingPulls,
     /// Blobs and layers that running operations use, and that garbage collection must keep.
     pub pins: PinCounts,
 }
 
 impl Inner {
-    /// Returns the snapshotter, or an error if images are only stored here.
+    /// Returns the store of snapshots, or an error on a client, which has none.
     pub fn require_snapshots(&self) -> Result<&Snapshots, ImagesError> {
         self.snapshots.as_ref().ok_or(ImagesError::NotUnpacked)
     }
@@ -203,8 +216,9 @@ impl Images {
         self.user_clients.as_ref().map_or(&self.inner.registry, |clients| &clients.push)
     }
 
-    /// Returns the same images, for users who may push, and pull private images, only with credentials of
-    /// their own.
+    /// Returns a handle to the same images for "machine users": local users of the node's own Docker socket.
+    /// They have no permissions in the cluster, so they need credentials of their own to push, or to pull
+    /// private images.
     #[must_use]
     pub fn for_machine_users(&self) -> Self {
         let registry = &self.inner.registry;
@@ -254,6 +268,7 @@ impl Images {
         self.run_blocking(move |inner| {
             inner.records.mark_used(&name);
             let snapshots = inner.require_snapshots()?;
+            // The pins keep garbage collection from deleting the layers until the snapshot refers to them.
             let mut pinned = inner.pins.new_guard();
             pinned.add(chain_ids.iter().copied());
             Ok(snapshots.prepare_in_user_namespace(&key, &chain_ids, user_namespace.as_ref())?)
@@ -274,7 +289,11 @@ impl Images {
     /// Lists all root filesystems, mounted or not, including the root filesystems of a previous agent
     /// process.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ImagesError> {
-        self.run_blocking(|inner| inner.snapshots.as_ref().map_or(Ok(Vec::new()), |s| Ok(s.list()?))).await
+        self.run_blocking(|inner| match &inner.snapshots {
+            Some(snapshots) => Ok(snapshots.list()?),
+            None => Ok(Vec::new()),
+        })
+        .await
     }
 
     /// Deletes blobs and layers that no record, snapshot, running operation or manifest in `manifests_in_use`
@@ -296,8 +315,8 @@ impl Images {
     pub(crate) fn sync_in_background(&self) {
         let layers = self.inner.snapshots.as_ref().map(Snapshots::unsynced);
         let blobs = self.inner.content.unsynced();
-        // The task holds only the lists of unsynced files. With the snapshotter, it would keep the directory
-        // locked until the sync is complete.
+        // The task gets only the lists of unsynced files. If it held the store of snapshots, the store's
+        // directory would stay locked until the sync is complete.
         drop(tokio::task::spawn_blocking(move || {
             for files in layers.into_iter().chain([blobs]) {
                 if let Err(error) = files.sync() {

@@ -78,16 +78,20 @@ impl Images {
         let images = self.clone();
         let name = name.clone();
         let created = tokio::task::spawn_blocking(move || {
+            // The pins protect the new content from garbage collection until the record is stored.
             let mut pinned = images.inner.pins.new_guard();
             let mut record = create_image(&images.inner, &source, spec, name, &mut pinned)?;
-            // Without snapshots, images are only stored, and `unpack` below does nothing.
+            // The layer is unpacked below, before the record is stored. Only an agent has a store of unpacked
+            // layers (`snapshots`). On a client, `unpack` does nothing.
             record.unpacked = images.inner.snapshots.is_some();
             Ok::<_, LayerError>((record, pinned))
         });
         let (record, pinned) = created.await.unwrap_or(Err(ImagesError::Stopped.into()))?;
         let pinned = Arc::new(pinned);
+        // There is exactly one layer.
         for layer in &record.layers {
-            // The chain ID of a single layer is its diff ID.
+            // `unpack` needs the digest of the uncompressed layer (its diff ID). For the lowest layer, that
+            // is the same as its chain ID.
             let diff_id = record.chain_ids[0];
             self.unpack(layer, diff_id, &record.chain_ids, pinned.clone(), &Listeners::default()).await?;
         }
@@ -114,6 +118,7 @@ fn create_image(
             directory::archive(path, *owner, Times::Epoch, &mut layer)?;
         }
     }
+    // The empty list means that there are no layers below this one.
     let (CreatedLayer { blob, diff_id }, _) = store_layer(layer, &[], |digests| pinned.add(digests))?;
     let created = spec.created.unwrap_or_else(|| EPOCH.to_owned());
     let config = ConfigFile {
@@ -135,7 +140,8 @@ fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), LayerError> 
     let file = File::open(path).context("open", path)?;
     let mut write_error = None;
     let checked = check_archive(file, layer, &mut write_error);
-    // The archive reader cannot distinguish write errors from read errors.
+    // A failed write of the copy reaches the archive reader as a read error. It is checked first, so that it
+    // is not reported as an invalid archive.
     if let Some(e) = write_error {
         return Err(FsError::new("write the layer of", path, e).into());
     }
@@ -154,12 +160,13 @@ fn check_archive(
     while let Some(entry) = archive.next_entry()? {
         check_name(&entry.path).map_err(|reason| UnpackError::entry(&entry.path, reason))?;
     }
-    // An archive without entries is an empty image. A file without any data is more likely the output of a
-    // failed program.
-    match archive.finish(MAX_TRAILER)?.size {
-        0 => Err(UnpackError::BadArchive("the file is empty".to_owned())),
-        _ => Ok(()),
+    // An archive without entries is a valid, empty image. But a file of zero bytes is more likely the output
+    // of a failed program, so it is refused.
+    let tee = archive.finish(MAX_TRAILER)?;
+    if tee.size == 0 {
+        return Err(UnpackError::BadArchive("the file is empty".to_owned()));
     }
+    Ok(())
 }
 
 /// Reader that writes everything it reads to `copy`.

@@ -1,4 +1,4 @@
-//! Locks by key, so that two tasks do not do the same work at the same time.
+//! Async locks by key, so that two callers do not do the same work at the same time.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -29,7 +29,8 @@ impl<K: Eq + Hash> KeyedLocks<K> {
 
     fn get(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.lock();
-        // Only this map still has the locks that nobody holds or waits for.
+        // Guards and waiting callers hold references to their lock. A lock that only this map refers to is
+        // unused, and is removed.
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(key).or_default().clone()
     }

@@ -21,8 +21,8 @@ use crate::storage::store::ImageRecord;
 
 impl Images {
     /// Loads the images of an archive, as `docker save` and OCI tools write it. Of an image for several
-    /// platforms, loads the one that suits this machine best. The images are stored without a name, and
-    /// returned with their names in the archive.
+    /// platforms, loads the one that suits this machine best. Each image is stored under a generated name,
+    /// and is returned with the names that it has in the archive. The caller decides whether to assign these.
     ///
     /// # Errors
     /// If the archive is invalid, or an image cannot be unpacked.
@@ -31,21 +31,24 @@ impl Images {
         source: impl Read + Send + 'static,
     ) -> Result<Vec<(Arc<ImageRecord>, Vec<ImageName>)>, LayerError> {
         let images = self.clone();
-        let extracted = tokio::task::spawn_blocking(move || {
+        let extraction = tokio::task::spawn_blocking(move || {
             let directory = images.create_temporary_directory()?;
-            // The archive has a store of its own, because garbage collection would delete blobs that no image
-            // needs yet.
+            // The files of the archive go into a temporary content store. In this machine's store, garbage
+            // collection would delete them, because no image refers to them yet.
             let archive = ContentStore::open(directory.path())?;
             let loaded = bundle::load(&archive, source)?;
             let mut pinned = images.inner.pins.new_guard();
-            let extracted =
-                loaded.into_iter().map(|image| extract_image(&images.inner, &archive, image, &mut pinned));
-            Ok::<_, LayerError>((extracted.collect::<Result<Vec<_>, _>>()?, Arc::new(pinned)))
+            let mut extracted = Vec::with_capacity(loaded.len());
+            for image in loaded {
+                extracted.push(extract_image(&images.inner, &archive, image, &mut pinned)?);
+            }
+            Ok::<_, LayerError>((extracted, Arc::new(pinned)))
         });
-        let (extracted, pinned) = extracted.await.unwrap_or(Err(ImagesError::Stopped.into()))?;
+        let (extracted, pinned) = extraction.await.unwrap_or(Err(ImagesError::Stopped.into()))?;
         let mut stored = Vec::with_capacity(extracted.len());
         for ExtractedImage { record, diff_ids, names } in extracted {
             for (index, (layer, diff_id)) in record.layers.iter().zip(&diff_ids).enumerate() {
+                // The chain IDs identify this layer and the layers below it, over which it is unpacked.
                 let chain_ids = &record.chain_ids[..=index];
                 self.unpack(layer, *diff_id, chain_ids, pinned.clone(), &Listeners::default())
                     .await
@@ -71,7 +74,7 @@ struct ExtractedImage {
     names: Vec<ImageName>,
 }
 
-/// Adds the blobs of an image to the store of this machine, and protects them with `pinned`.
+/// Adds the blobs of an image to the store of this machine. `pinned` protects them from garbage collection.
 fn extract_image(
     inner: &Inner,
     archive: &ContentStore,
@@ -84,6 +87,7 @@ fn extract_image(
         .map_err(|error| BundleError::BadArchive(error.to_string()))?;
     let diff_ids = config.rootfs.diff_ids.clone();
     let name = build_placeholder_name(descriptor.digest);
+    // `Images::load` stores this record only after it has unpacked the layers.
     let record = ImageRecord { unpacked: true, ..ImageRecord::new(name, descriptor, manifest, config) };
     pinned.add(record.blobs().chain(record.chain_ids.iter().copied()));
     for digest in record.blobs() {
@@ -123,7 +127,7 @@ fn search_manifest(
     })
 }
 
-/// Adds a blob of the archive to the store of this machine, without copying it.
+/// Adds a blob of the archive to the store of this machine, as a hard link instead of a copy.
 fn extract_blob(inner: &Inner, archive: &ContentStore, digest: &Digest) -> Result<(), ContentError> {
     if inner.content.contains(digest) {
         return Ok(());

@@ -54,13 +54,13 @@ pub struct RegistryOptions {
     /// Trusted CA certificates in addition to the system's, such as the cluster's CA. Each item is PEM with
     /// any number of certificates.
     pub extra_roots: Vec<Vec<u8>>,
-    /// Client certificate for registries that request one of its authority, as the cluster's registry does.
-    /// It is not sent to other registries, because they would reject it.
+    /// Client certificate. It is sent only to a registry that requests a certificate of its CA, as the
+    /// cluster's registry does. Other registries would reject it.
     pub identity: Option<ClientIdentity>,
     /// Registries (`HOST` or `HOST:PORT`) that are accessed over plain HTTP. Loopback registries need not be
     /// listed: they are accessed over plain HTTP if they do not support TLS.
     pub plain_http: HashSet<String>,
-    /// Tunnels for registries with TLS that this machine does not reach itself.
+    /// Tunnels through other machines, for registries with TLS that this machine cannot reach directly.
     pub tunnels: Option<Arc<Tunnels>>,
     /// Timeout for connecting.
     pub connect_timeout: Duration,
@@ -131,8 +131,8 @@ impl RegistryClient {
         self.http.certificate.replace(identity).map_err(|error| RegistryError::Setup(format!("{error:#}")))
     }
 
-    /// Requests the digest that a name refers to now. Returns none if the registry only reports it together
-    /// with the manifest.
+    /// Requests the digest that a name refers to now, with a HEAD request. Returns `None` if the registry
+    /// does not report the digest in this way. The caller then has to download the manifest.
     pub async fn resolve(
         &self,
         name: &ImageName,
@@ -234,8 +234,9 @@ impl RegistryClient {
         Ok(bytes)
     }
 
-    /// Downloads a blob to `ingest`, verifies it and commits it. Calls `on_progress` with the total number of
-    /// bytes received so far.
+    /// Downloads a blob, verifies it and commits it. `ingest` is the partial blob in the content store. If it
+    /// has bytes of an earlier attempt, only the rest is requested. Calls `on_progress` with the total number
+    /// of bytes received so far.
     pub async fn download_blob(
         &self,
         name: &ImageName,
@@ -262,10 +263,10 @@ impl RegistryClient {
         ingest: &mut Ingest,
         mut on_progress: impl FnMut(u64),
     ) -> Result<(), FetchError> {
-        let mut failed = 0;
+        let mut consecutive_failures = 0;
         loop {
-            let previous = ingest.received();
-            if previous == blob.size {
+            let received_before = ingest.received();
+            if received_before == blob.size {
                 // An earlier download was interrupted after the last byte.
                 return Ok(());
             }
@@ -273,10 +274,14 @@ impl RegistryClient {
                 Ok(()) => return Ok(()),
                 Err(DownloadError::Content(e)) => return Err(FetchError::Content(e)),
                 Err(DownloadError::Failure(failure)) => {
-                    // If data was received, the registry is still reachable, so the number of consecutive
-                    // failures starts again.
-                    failed = if ingest.received() > previous { 1 } else { failed + 1 };
-                    if let Some(error) = self.http.wait_before_retry(name, failed, failure).await {
+                    // If data was received, the registry is still reachable, so the count starts again.
+                    let has_progressed = ingest.received() > received_before;
+                    consecutive_failures = if has_progressed { 1 } else { consecutive_failures + 1 };
+                    // This returns an error instead of waiting if the failure is permanent, or no attempt is
+                    // left.
+                    if let Some(error) =
+                        self.http.wait_before_retry(name, consecutive_failures, failure).await
+                    {
                         return Err(FetchError::Registry(error));
                     }
                 }
@@ -298,6 +303,8 @@ impl RegistryClient {
             spec.headers.push((header::RANGE, format!("bytes={}-", ingest.received())));
         }
         let mut response = self.http.send_once(name, credentials, &spec).await?;
+        // The registry has not honoured the range, so the earlier bytes are discarded. If the response
+        // contains the whole blob, it is used. If it contains another part, the request has to be repeated.
         if ingest.received() > 0 && !continues_at(&response, ingest.received()) {
             ingest.reset().await?;
             if response.status() == StatusCode::PARTIAL_CONTENT {
@@ -353,8 +360,11 @@ pub enum FetchError {
     Content(#[from] ContentError),
 }
 
+/// Error of one request for a blob.
 enum DownloadError {
+    /// The request has failed, and may be retried.
     Failure(Failure),
+    /// The local content store has refused the bytes.
     Content(ContentError),
 }
 

@@ -47,6 +47,7 @@ impl Format {
             bytes if bytes.starts_with(&ZSTD_MAGIC) => Format::Zstd,
             [0x50..=0x5f, rest @ ..] if rest.starts_with(&ZSTD_SKIPPABLE_MAGIC) => Format::Zstd,
             bytes if bytes.starts_with(&XZ_MAGIC) => Format::Xz,
+            // `BZh`, a digit for the block size, and then one of `BZIP2_BLOCKS`.
             [magic @ .., b'1'..=b'9', _, _, _, _, _, _]
                 if *magic == BZIP2_MAGIC && BZIP2_BLOCKS.iter().any(|block| start.ends_with(block)) =>
             {
@@ -70,6 +71,7 @@ impl Format {
 /// uncompressed.
 pub(crate) fn decompress<'a, R: Read + Send + 'a>(mut source: R) -> io::Result<Box<dyn Read + Send + 'a>> {
     let (format, start) = Format::detect(&mut source)?;
+    // The bytes that the detection has consumed are put back in front.
     let source = BufReader::with_capacity(BUFFER_SIZE, Cursor::new(start).chain(source));
     Ok(match format {
         // Some tools write a layer as several gzip streams.

@@ -84,8 +84,8 @@ fn is_zero(n: &u64) -> bool {
 /// Complete configuration document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigFile {
-    /// Docker extension: ID of the image of the container from which this image was created; only for such
-    /// images.
+    /// Docker extension, set only in an image that was committed from a container: the ID of that container's
+    /// image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
     /// Build time, RFC 3339.
@@ -119,7 +119,7 @@ pub struct RootFs {
     /// Type of the root filesystem, which is always `layers`.
     #[serde(rename = "type", default)]
     pub kind: String,
-    /// Digests of the layers, lowest first.
+    /// Digest of each layer's uncompressed archive (its "diff ID"), lowest layer first.
     #[serde(default, deserialize_with = "null_as_default")]
     pub diff_ids: Vec<Digest>,
 }
@@ -209,7 +209,8 @@ pub fn next_chain_id(below: &[Digest], diff_id: Digest) -> Digest {
     }
 }
 
-/// Sets that Docker writes as objects whose values are all `{}`.
+/// Converts between a list of strings and the form in which Docker writes a set: an object whose values are
+/// all empty, such as `{"80/tcp": {}}`.
 mod set_of_empty_objects {
     use std::collections::BTreeMap;
 

@@ -163,6 +163,7 @@ impl FromStr for Digest {
     }
 }
 
+/// Decodes exactly `N` bytes from hex digits. The OCI specification allows only lower-case digits.
 fn decode_digits<const N: usize>(digits: &str) -> Option<[u8; N]> {
     if digits.bytes().any(|b| b.is_ascii_uppercase()) {
         return None;
@@ -221,7 +222,8 @@ impl Hasher {
     /// Returns the digest of all added bytes.
     pub fn finish(self) -> Digest {
         let hash = self.state.finish();
-        // The hash has the length of its algorithm.
+        // Copies the hash into an array. The index cannot be out of range, because the hash of each algorithm
+        // is exactly as long as the array of its variant.
         let byte = |index: usize| hash.as_ref()[index];
         match self.algorithm {
             Algorithm::Sha256 => Digest::Sha256(std::array::from_fn(byte)),

@@ -17,7 +17,7 @@ pub const MAX_DOCUMENT_SIZE: u64 = 4 * 1024 * 1024;
 /// Maximum number of layers in an image. Overlayfs supports 500.
 pub const MAX_LAYERS: usize = 128;
 /// Maximum number of entries in an index.
-const MAX_INDEX: usize = 1024;
+const MAX_INDEX_ENTRIES: usize = 1024;
 
 /// Media types used by registries.
 pub mod media_type {
@@ -144,7 +144,7 @@ pub enum ManifestError {
     #[error("the image has {0} layers, the maximum is {MAX_LAYERS}")]
     TooManyLayers(usize),
     /// The index has too many entries.
-    #[error("the image index has {0} entries, the maximum is {MAX_INDEX}")]
+    #[error("the image index has {0} entries, the maximum is {MAX_INDEX_ENTRIES}")]
     TooManyEntries(usize),
     /// A layer has a format that cannot be unpacked.
     #[error("layer {digest} has the type {media_type}, which cannot be unpacked on Linux")]
@@ -184,11 +184,9 @@ impl Document {
         if document.manifests.is_some() && document.layers.is_some() {
             return Err(ManifestError::Malformed("it has both manifests and layers".into()));
         }
-        let kind = document
-            .media_type
-            .as_deref()
-            .or(content_type.map(|t| t.split(';').next().unwrap_or(t).trim()))
-            .unwrap_or_default();
+        // Parameters are cut off: `application/json; charset=utf-8` gives `application/json`.
+        let reported_type = content_type.map(|t| t.split(';').next().unwrap_or(t).trim());
+        let kind = document.media_type.as_deref().or(reported_type).unwrap_or_default();
         match kind {
             media_type::OCI_INDEX | media_type::DOCKER_LIST => parse_index(bytes),
             media_type::OCI_MANIFEST | media_type::DOCKER_MANIFEST => parse_manifest(bytes),
@@ -235,7 +233,7 @@ fn parse_manifest(bytes: &[u8]) -> Result<Document, ManifestError> {
 
 fn parse_index(bytes: &[u8]) -> Result<Document, ManifestError> {
     let index: Index = serde_json::from_slice(bytes).map_err(|e| malformed(&e))?;
-    if index.manifests.len() > MAX_INDEX {
+    if index.manifests.len() > MAX_INDEX_ENTRIES {
         return Err(ManifestError::TooManyEntries(index.manifests.len()));
     }
     Ok(Document::Index(index))
@@ -266,7 +264,8 @@ impl Index {
     fn matching_entries(&self, platform: &Platform) -> Vec<&Descriptor> {
         let score = |entry: &Descriptor| match &entry.platform {
             Some(p) => platform.match_score(p),
-            // Entries without a platform come last. The configuration of an image is checked later.
+            // An entry without a platform may fit, so it is kept with the lowest score. A pull checks the
+            // platform in the image's configuration later.
             None => Some(0),
         };
         let mut matching: Vec<_> =
@@ -284,12 +283,14 @@ impl Index {
         all
     }
 
+    /// Returns the entries that are manifests or indexes of images, without attestations.
     fn images(&self) -> impl Iterator<Item = &Descriptor> {
         self.manifests.iter().filter(|entry| {
-            let is_image = media_type::ACCEPTED.contains(&entry.media_type.as_str());
-            let attestation = entry.annotations.contains_key("vnd.docker.reference.type")
+            let has_image_type = media_type::ACCEPTED.contains(&entry.media_type.as_str());
+            // BuildKit marks attestations with this annotation, and with the platform `unknown/unknown`.
+            let is_attestation = entry.annotations.contains_key("vnd.docker.reference.type")
                 || entry.platform.as_ref().is_some_and(|p| p.os == "unknown");
-            is_image && !attestation
+            has_image_type && !is_attestation
         })
     }
 }

@@ -44,8 +44,14 @@ impl Platform {
         }
         // Names of Debian's 32-bit Arm architectures.
         match self.architecture.as_str() {
-            "armhf" => (self.architecture, self.variant) = ("arm".into(), Some("v7".into())),
-            "armel" => (self.architecture, self.variant) = ("arm".into(), Some("v6".into())),
+            "armhf" => {
+                self.architecture = "arm".into();
+                self.variant = Some("v7".into());
+            }
+            "armel" => {
+                self.architecture = "arm".into();
+                self.variant = Some("v6".into());
+            }
             _ => {}
         }
         self.architecture = match self.architecture.as_str() {
@@ -57,8 +63,11 @@ impl Platform {
             _ => self.architecture,
         };
         self.variant = match (self.architecture.as_str(), self.variant.as_deref()) {
+            // For 32-bit Arm, the default variant is spelled out.
             ("arm", None | Some("")) => Some("v7".into()),
+            // For other architectures, the default variant is omitted. `386` has no variants.
             (_, Some("")) | ("arm64", Some("v8" | "8" | "v8.0")) | ("amd64", Some("v1")) | ("386", _) => None,
+            // Other spellings of a version.
             ("arm64", Some("9" | "v9.0")) => Some("v9".into()),
             ("arm", Some(v @ ("5" | "6" | "7" | "8"))) => Some(format!("v{v}")),
             _ => self.variant,
@@ -79,7 +88,7 @@ impl Platform {
     /// Returns the platforms whose images run on this platform, best first. These are the platforms that
     /// containerd tries: older variants, and the 32-bit architecture of a 64-bit processor.
     fn fallbacks(&self) -> Vec<Platform> {
-        let variant = |architecture: &str, variant: String| {
+        let with_variant = |architecture: &str, variant: String| {
             let os = self.os.clone();
             let architecture = architecture.to_owned();
             Platform { os, architecture, variant: Some(variant) }.normalized()
@@ -87,22 +96,25 @@ impl Platform {
         let version = self.variant.as_deref().and_then(parse_version);
         let mut all = vec![self.clone()];
         match (self.architecture.as_str(), version) {
+            // `amd64/v3` also runs `amd64/v2`, `amd64/v1` and `386`.
             ("amd64", version) => {
-                let older = (1..version.map_or(1, |(major, _)| major)).rev();
-                all.extend(older.map(|n| variant("amd64", format!("v{n}"))));
+                let level = version.map_or(1, |(major, _)| major);
+                all.extend((1..level).rev().map(|n| with_variant("amd64", format!("v{n}"))));
                 all.push(Platform { architecture: "386".to_owned(), variant: None, ..self.clone() });
             }
+            // `arm/v7` also runs `arm/v6` and `arm/v5`.
             ("arm", Some((major, _))) => {
-                all.extend((5..major).rev().map(|n| variant("arm", format!("v{n}"))));
+                all.extend((5..major).rev().map(|n| with_variant("arm", format!("v{n}"))));
             }
+            // `arm64/v9.1` also runs `v9.0`, then `v8.6` down to `v8.0`, and then `arm/v8` down to `arm/v5`.
             ("arm64", version) => {
                 let (major, minor) = version.unwrap_or((8, 0));
-                // Version 9.0 of the architecture is based on 8.5, version 9.1 on 8.6, and so on. The ranges
-                // below exclude their ends.
-                let (v9, v8) = if major == 9 { (minor, minor + 6) } else { (0, minor) };
-                all.extend((0..v9).rev().map(|n| variant("arm64", format!("v9.{n}"))));
-                all.extend((0..v8).rev().map(|n| variant("arm64", format!("v8.{n}"))));
-                all.extend((5..=8).rev().map(|n| variant("arm", format!("v{n}"))));
+                let older_v9_minors = if major == 9 { 0..minor } else { 0..0 };
+                // Version 9.N of the architecture includes version 8.(N + 5).
+                let older_v8_minors = if major == 9 { 0..minor + 6 } else { 0..minor };
+                all.extend(older_v9_minors.rev().map(|n| with_variant("arm64", format!("v9.{n}"))));
+                all.extend(older_v8_minors.rev().map(|n| with_variant("arm64", format!("v8.{n}"))));
+                all.extend((5..=8).rev().map(|n| with_variant("arm", format!("v{n}"))));
             }
             _ => {}
         }
@@ -110,8 +122,8 @@ impl Platform {
     }
 }
 
-/// Returns the numbers of a variant: 7 and 0 for `v7`, 8 and 2 for `v8.2`. Numbers beyond the real variants
-/// are rejected, so that the list of fallbacks stays short.
+/// Returns the major and minor number of a variant: 7 and 0 for `v7`, 8 and 2 for `v8.2`. Numbers from 32 on,
+/// which no real variant has, are rejected, so that the list of fallbacks stays short.
 fn parse_version(variant: &str) -> Option<(u8, u8)> {
     let numbers = variant.strip_prefix('v')?;
     let (major, minor) = numbers.split_once('.').unwrap_or((numbers, "0"));

@@ -13,7 +13,8 @@ const DEFAULT_REGISTRY: &str = "docker.io";
 const MAX_NAME_LENGTH: usize = 255;
 /// Maximum length of a tag, in characters.
 const MAX_TAG_LENGTH: usize = 128;
-/// Maximum length of a complete name: registry, repository, tag and the longest digest, with separators.
+/// Maximum length of a complete name: registry, repository and tag, and 140 characters for the longest digest
+/// (`sha512:` and 128 digits) and the separators.
 const MAX_TOTAL_LENGTH: usize = 2 * MAX_NAME_LENGTH + MAX_TAG_LENGTH + 140;
 
 /// Complete image name: registry, repository, and a tag, a digest or both.
@@ -23,7 +24,8 @@ pub struct ImageName {
     repository: String,
     tag: Option<String>,
     digest: Option<Digest>,
-    /// Registry from which `registry`, a cache, has to get the image. Not part of the name as text.
+    /// Set if `registry` is a pull-through cache: the original registry, from which the cache has to get the
+    /// image. It is not part of the name as text.
     upstream: Option<String>,
 }
 
@@ -60,7 +62,9 @@ pub enum ImageNameError {
 impl ImageName {
     /// Parses a name. If it contains no registry, uses `default`.
     pub fn parse_with_default(text: &str, default: &str) -> Result<Self, ImageNameError> {
-        if text.is_empty() || default == DEFAULT_REGISTRY || split_registry(text).0.is_some() {
+        let (explicit_registry, _) = split_registry(text);
+        // An empty text is parsed as it is, so that it gives the error `Empty`.
+        if text.is_empty() || default == DEFAULT_REGISTRY || explicit_registry.is_some() {
             text.parse()
         } else {
             format!("{default}/{text}").parse()
@@ -134,7 +138,7 @@ impl ImageName {
         Ok(ImageName { registry: check_registry(registry)?.to_owned(), ..self.clone() })
     }
 
-    /// Returns the name for requesting the image from a cache.
+    /// Returns the name for requesting the image from the pull-through cache with the host `cache`.
     pub(crate) fn through_cache(&self, cache: &str) -> Result<Self, ImageNameError> {
         Ok(ImageName { upstream: Some(self.registry.clone()), ..self.in_registry(cache)? })
     }
@@ -150,7 +154,8 @@ impl ImageName {
         let full = self.to_string();
         let Some(rest) = full.strip_prefix("docker.io/") else { return full };
         let short = rest.strip_prefix("library/").unwrap_or(rest);
-        // The first component of a repository can look like a registry.
+        // The short form is used only if it parses to the same name. `docker.io/a.b/c` keeps its prefix,
+        // because `a.b/c` means the repository `c` in the registry `a.b`.
         if short.parse().is_ok_and(|named: ImageName| named == *self) { short.to_owned() } else { full }
     }
 }
@@ -182,10 +187,13 @@ impl FromStr for ImageName {
             Some((rest, digest)) => (rest, Some(digest.parse().map_err(ImageNameError::BadDigest)?)),
             None => (text, None),
         };
-        // A colon after the last slash starts the tag; a colon before it belongs to a port.
-        let name_end = rest.rfind('/').map_or(0, |slash| slash + 1);
-        let (name, tag) = match rest[name_end..].split_once(':') {
-            Some((last, tag)) => (&rest[..name_end + last.len()], Some(check_tag(tag)?.to_owned())),
+        // A colon after the last slash starts the tag, and a colon before it belongs to a port:
+        // `host:5000/app:v1` has the name `host:5000/app` and the tag `v1`.
+        let last_part_start = rest.rfind('/').map_or(0, |slash| slash + 1);
+        let (name, tag) = match rest[last_part_start..].split_once(':') {
+            Some((last_part, tag)) => {
+                (&rest[..last_part_start + last_part.len()], Some(check_tag(tag)?.to_owned()))
+            }
             None => (rest, None),
         };
         let (registry, path) = split_registry(name);
@@ -207,47 +215,47 @@ impl FromStr for ImageName {
     }
 }
 
-/// Splits off the registry, if the name has one.
+/// Returns the registry, if the name has one, and the rest of the name. As in Docker, the part before the
+/// first slash is a registry if it is `localhost`, or contains a dot, a colon or an upper-case letter.
 fn split_registry(name: &str) -> (Option<&str>, &str) {
     let registry = wharf_units::explicit_registry(name);
     (registry, registry.map_or(name, |host| &name[host.len() + 1..]))
 }
 
+/// Checks a registry's host and optional port. Returns them, or `docker.io` for the other names of Docker
+/// Hub.
 fn check_registry(host: &str) -> Result<&str, ImageNameError> {
-    let registry_error = || ImageNameError::BadRegistry(host.to_owned());
     if host == "index.docker.io" || host == "registry-1.docker.io" {
         return Ok(DEFAULT_REGISTRY);
     }
-    let (name, port) = if let Some(rest) = host.strip_prefix('[') {
-        let (address, port) = rest.split_once(']').ok_or_else(registry_error)?;
-        address.parse::<std::net::Ipv6Addr>().map_err(|_| registry_error())?;
-        match port {
-            "" => (None, None),
-            _ => (None, Some(port.strip_prefix(':').ok_or_else(registry_error)?)),
-        }
-    } else {
-        match host.split_once(':') {
-            Some((name, port)) => (Some(name), Some(port)),
-            None => (Some(host), None),
-        }
-    };
-    if let Some(port) = port
-        && (!port.bytes().all(|b| b.is_ascii_digit()) || !matches!(port.parse::<u16>(), Ok(1..)))
-    {
-        return Err(registry_error());
+    if is_valid_registry(host) { Ok(host) } else { Err(ImageNameError::BadRegistry(host.to_owned())) }
+}
+
+/// Returns whether the text has the form `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
+fn is_valid_registry(registry: &str) -> bool {
+    if let Some(rest) = registry.strip_prefix('[') {
+        let Some((address, suffix)) = rest.split_once(']') else { return false };
+        return address.parse::<std::net::Ipv6Addr>().is_ok()
+            && (suffix.is_empty() || suffix.strip_prefix(':').is_some_and(is_valid_port));
     }
-    if let Some(name) = name {
-        let is_valid_label = |label: &str| {
-            !label.is_empty()
-                && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-                && !label.starts_with('-')
-                && !label.ends_with('-')
-        };
-        if !name.split('.').all(is_valid_label) {
-            return Err(registry_error());
-        }
+    match registry.split_once(':') {
+        Some((host, port)) => is_valid_host_name(host) && is_valid_port(port),
+        None => is_valid_host_name(registry),
     }
-    Ok(host)
+}
+
+fn is_valid_port(port: &str) -> bool {
+    // `parse` alone would also accept a leading `+`.
+    port.bytes().all(|b| b.is_ascii_digit()) && matches!(port.parse::<u16>(), Ok(1..))
+}
+
+fn is_valid_host_name(host: &str) -> bool {
+    host.split('.').all(|label| {
+        !label.is_empty()
+            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    })
 }
 
 /// Checks a repository name against the grammar of the distribution specification.
@@ -272,10 +280,10 @@ pub fn is_valid_component(component: &str) -> bool {
     let bytes = component.as_bytes();
     let has_valid_edges =
         matches!((bytes.first(), bytes.last()), (Some(&a), Some(&b)) if alphanumeric(a) && alphanumeric(b));
+    // Splitting at letters and digits leaves the separators, and empty slices between adjacent letters.
+    let mut separators = bytes.split(|&b| alphanumeric(b));
     has_valid_edges
-        && bytes
-            .split(|&b| alphanumeric(b))
-            .all(|run| matches!(run, b"" | b"." | b"_" | b"__") || run.iter().all(|&b| b == b'-'))
+        && separators.all(|run| matches!(run, b"" | b"." | b"_" | b"__") || run.iter().all(|&b| b == b'-'))
 }
 
 /// Checks a tag against the grammar of the distribution specification.

@@ -1,13 +1,22 @@
-//! Names under which a registry stores the images of the cluster's Docker endpoint. The image
-//! `docker.io/library/nginx:1.27` is `docker/docker.io/library/nginx:1.27` there. The repository
-//! `docker/images` contains all images, with their ids as tags. A digest in a name becomes a tag, too
-//! (`sha256-…`), because the manifest in this registry may have another digest than the one in the original
-//! registry.
+//! Maps the image names of Docker clients to names in the cluster's registry, and back.
+//!
+//! The cluster offers Docker's API (its "Docker endpoint"). Images that clients create through it are stored
+//! in the cluster's registry, so that all nodes share them. They have these names there:
+//!
+//! | image | repository and tag in the cluster's registry |
+//! |---|---|
+//! | `nginx:1.27` | `docker/docker.io/library/nginx:1.27` |
+//! | `host:5000/app@sha256:HEX` | `docker/host_5000/app:sha256-HEX` |
+//! | every image, by its id | `docker/images:ID` |
+//!
+//! A digest becomes a tag, because the manifest in the cluster's registry may have another digest than the
+//! one in the original registry.
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::{ImageName, ImageNameError, check_repository};
 
-/// Repository with all images. No registry has the name `images`, so it is different from all others.
+/// Repository with all images. It cannot collide with the other repositories, because `images` is not the
+/// host of any registry.
 const ALL_IMAGES: &str = "docker/images";
 /// First part of all other repositories.
 const PREFIX: &str = "docker/";
@@ -34,7 +43,8 @@ pub fn build_shared_name(registry: &str, name: &ImageName) -> Result<ImageName, 
     format!("{registry}/{PREFIX}{}/{}:{tag}", encode_host(name.registry()), name.repository()).parse()
 }
 
-/// Returns the user's name for a tag in a repository, or none if the repository contains other images.
+/// Reverses [`build_shared_name`]. Returns `None` if the repository does not encode a user's name, such as
+/// `docker/images`.
 pub fn parse_shared_name(repository: &str, tag: &str) -> Option<ImageName> {
     let (host, path) = repository.strip_prefix(PREFIX)?.split_once('/')?;
     let reference = match tag.replacen('-', ":", 1).parse::<Digest>() {
@@ -44,6 +54,8 @@ pub fn parse_shared_name(repository: &str, tag: &str) -> Option<ImageName> {
     format!("{}/{path}{reference}", decode_host(host)?).parse().ok()
 }
 
+/// Turns a registry's host into a valid part of a repository name. `host:5000` gives `host_5000`. A host for
+/// which that is not enough, such as `[::1]:5000`, gives `x__` and its bytes in hexadecimal.
 fn encode_host(host: &str) -> String {
     // Host names contain no underscore, so it can replace the colon before a port.
     let plain = host.replace(':', "_");

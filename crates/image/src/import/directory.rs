@@ -27,6 +27,7 @@ pub(crate) fn archive(
         let path = entry.path();
         let name = path.strip_prefix(root).unwrap_or(path);
         let name = if name.as_os_str().is_empty() { Path::new("./") } else { name };
+        // The root may be a link to a directory, and is followed. All other links are archived as links.
         let metadata = if entry.depth() == 0 { path.metadata() } else { path.symlink_metadata() };
         let metadata = metadata.context("inspect", path)?;
         writer.add(path, name, &metadata).context("archive", path)?;

@@ -1,5 +1,7 @@
-//! Authorizes requests: if a registry responds with a challenge, sends the credentials, or exchanges them for
-//! a token.
+//! Authorizes requests to registries. A registry responds with 401 and a *challenge* in the header
+//! `WWW-Authenticate`. For the scheme `Basic`, the client sends its credentials to the registry. For
+//! `Bearer`, it gets a token from the server that the challenge names. A token is valid for *scopes*, such as
+//! `repository:team/app:pull,push`. The results are cached.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -75,9 +77,9 @@ pub(super) enum Access {
 }
 
 impl Access {
-    /// Returns the scopes to request in a token: the scopes that the request needs, and the scopes in the
-    /// registry's challenge. The names in the challenge may differ from the names in the URL if a proxy
-    /// changes them.
+    /// Returns the scopes to request in a token: the scopes that the request needs, and `challenge`, the
+    /// scopes that the registry's challenge names. The latter are included because a proxy may rename
+    /// repositories.
     fn scopes(&self, repository: &str, challenge: Option<&str>) -> Vec<String> {
         let scope = |repository: &str, actions: &str| format!("repository:{repository}:{actions}");
         let needed = match self {
@@ -96,18 +98,24 @@ impl Access {
     }
 }
 
-/// Merges the actions of scopes for the same resource (`TYPE:NAME:ACTION,ACTION`).
+/// Merges the scopes for the same resource, and keeps their order. A scope has the form
+/// `TYPE:NAME:ACTION,ACTION`, so `repository:a:pull` and `repository:a:push` give `repository:a:pull,push`.
 fn merge_scopes<'a>(scopes: impl Iterator<Item = &'a str>) -> Vec<String> {
+    // Each resource (`TYPE:NAME`) with its actions.
     let mut merged: Vec<(&str, Vec<&str>)> = Vec::new();
     for scope in scopes {
         let Some((resource, actions)) = scope.rsplit_once(':') else { continue };
-        let index = merged.iter().position(|(known, _)| *known == resource).unwrap_or_else(|| {
-            merged.push((resource, Vec::new()));
-            merged.len() - 1
-        });
+        let index = match merged.iter().position(|(known, _)| *known == resource) {
+            Some(index) => index,
+            None => {
+                merged.push((resource, Vec::new()));
+                merged.len() - 1
+            }
+        };
+        let (_, known_actions) = &mut merged[index];
         for action in actions.split(',') {
-            if !merged[index].1.contains(&action) {
-                merged[index].1.push(action);
+            if !known_actions.contains(&action) {
+                known_actions.push(action);
             }
         }
     }
@@ -135,6 +143,7 @@ struct CacheKey {
     registry: String,
     repository: String,
     access: Access,
+    /// Fingerprint of the credentials.
     credentials: Option<Digest>,
 }
 
@@ -163,8 +172,11 @@ impl Tokens {
         (Instant::now() < *expires_at).then(|| authorization.clone())
     }
 
-    /// Responds to the challenge in the headers of a 401 response. Returns `None` if no credentials match the
-    /// challenge. Credentials are sent over plain HTTP only if `allow_plain_http` is set, or to this machine.
+    /// Responds to the challenge in the headers of a 401 response, and caches the result. Returns `None` if
+    /// there is no `Bearer` challenge, and either no `Basic` challenge or no password for it.
+    ///
+    /// Credentials are sent to a token server over plain HTTP only if `allow_plain_http` is set, or if the
+    /// server is on this machine.
     pub(super) async fn authorize(
         &self,
         client: &Client,
@@ -180,7 +192,8 @@ impl Tokens {
         let find_challenge = |scheme: &str| challenges.iter().find(|c| c.scheme.eq_ignore_ascii_case(scheme));
         let (authorization, lifetime) = if let Some(bearer) = find_challenge("Bearer") {
             fetch_token(client, name, access, credentials, bearer, allow_plain_http).await?
-        } else if let (Some(_), Some(credentials)) = (find_challenge("Basic"), credentials)
+        } else if find_challenge("Basic").is_some() && let Some(credentials) = credentials
+    // An identity token is only valid at a token server.
             && credentials.identity_token().is_none()
         {
             // These credentials do not expire. They are cached for a while, so that most requests need no
@@ -191,6 +204,7 @@ impl Tokens {
         };
         let mut tokens = self.0.lock();
         let now = Instant::now();
+        // A full cache drops its expired entries. If it is still full, the new entry is not cached.
         if tokens.len() >= MAX_TOKENS {
             tokens.retain(|_, (_, expires_at)| now < *expires_at);
         }
@@ -216,6 +230,7 @@ async fn fetch_token(
     let parameter = |key: &str| {
         challenge.params.iter().find(|(k, _)| k.eq_ignore_ascii_case(key)).map(|(_, v)| v.to_unescaped())
     };
+    // The realm is the URL of the token server.
     let realm = parameter("realm").ok_or_else(|| protocol_error("its token challenge has no realm"))?;
     let mut url =
         Url::parse(&realm).map_err(|_| protocol_error("its token challenge has an invalid realm"))?;
@@ -240,17 +255,7 @@ async fn fetch_token(
         }
     };
     let response =
-        check_response(request.send().await?, credentials.is_some()).await.map_err(|e| match e {
-            // Every error from a token server means that access is refused.
-            Failure::Permanent(PermanentFailure::Status { detail, with_credentials, .. }) => {
-                Failure::Permanent(PermanentFailure::Status {
-                    status: StatusCode::UNAUTHORIZED,
-                    detail,
-                    with_credentials,
-                })
-            }
-            other => other,
-        })?;
+        check_response(request.send().await?, credentials.is_some()).await.map_err(mark_unauthorized)?;
     let body = read_body(response, MAX_TOKEN_BODY).await?;
     let response_body: TokenResponse =
         serde_json::from_slice(&body).map_err(|_| protocol_error("its token server sent no token"))?;
@@ -262,6 +267,21 @@ async fn fetch_token(
     // Renew the token 5 s before it expires, and at least once an hour.
     let lifetime = response_body.expires_in.unwrap_or(DEFAULT_TOKEN_LIFETIME).clamp(10, 3600) - 5;
     Ok((Authorization::Bearer(token), Duration::from_secs(lifetime)))
+}
+
+/// Changes the status of a token server's permanent HTTP error to 401. Whichever status the server has
+/// chosen, it means that access is refused.
+fn mark_unauthorized(failure: Failure) -> Failure {
+    match failure {
+        Failure::Permanent(PermanentFailure::Status { detail, with_credentials, .. }) => {
+            Failure::Permanent(PermanentFailure::Status {
+                status: StatusCode::UNAUTHORIZED,
+                detail,
+                with_credentials,
+            })
+        }
+        other => other,
+    }
 }
 
 /// Returns a request that exchanges an identity token for an access token (OAuth2, RFC 6749).

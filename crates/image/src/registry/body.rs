@@ -1,4 +1,8 @@
-//! Sends the bodies of requests. There is no limit on the total time as long as there is progress.
+//! Sends the body of an upload request to a registry, with a timeout that restarts whenever a piece is sent.
+//! So a large upload may take any time, as long as it makes progress.
+//!
+//! After the last piece, the response gets extra time: the kernel still has to send its buffer, and the
+//! registry verifies the blob.
 
 use std::fs::File;
 use std::io;
@@ -75,12 +79,16 @@ impl RequestBody {
             let deadline = progress.deadline();
             match tokio::time::timeout_at(deadline, response.as_mut()).await {
                 Ok(response) => return Ok(response?),
+                // A piece was sent meanwhile, which has moved the deadline. The same request is awaited
+                // again.
                 Err(_) if progress.deadline() > deadline => {}
                 Err(_) => return Err(Failure::Transient(format!("no progress in {timeout:?}"))),
             }
         }
     }
 
+    /// Returns the content as a stream of pieces. Each piece is reported to `progress` when the HTTP client
+    /// takes it.
     fn stream(&self, progress: Arc<SendProgress>) -> Body {
         match &self.content {
             Content::Memory(bytes) if bytes.is_empty() => Body::from(Bytes::new()),
@@ -131,6 +139,7 @@ impl SendProgress {
         SendProgress { timeout, response_time: Duration::from_secs(response_seconds), state }
     }
 
+    /// Records that a piece of this length was sent.
     fn add(&self, length: usize) {
         let mut state = self.state.lock();
         state.remaining = state.remaining.saturating_sub(length as u64);

@@ -78,12 +78,13 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<(), RegistryError> {
-        let error = match self.delete_reference(name, credentials).await {
+        let tag_error = match self.delete_reference(name, credentials).await {
             Err(error) if name.digest().is_none() && may_reject_tags(&error) => error,
-            deleted => return deleted,
+            result => return result,
         };
-        // If the tag does not exist either, the error of the first request is returned.
-        let Ok(digest) = self.resolve_without_mirrors(name, credentials).await else { return Err(error) };
+        // The registry may only delete by digest. If the tag cannot be resolved to one, it may simply not
+        // exist, so the error of the first request is returned.
+        let Ok(digest) = self.resolve_without_mirrors(name, credentials).await else { return Err(tag_error) };
         let tags = self.find_other_tags(name, &digest, credentials).await?;
         if !tags.is_empty() {
             let registry = name.registry().to_owned();
@@ -103,7 +104,7 @@ impl RegistryClient {
         let tags = self.list_tags(name, credentials).await?;
         let others = tags.into_iter().filter(|tag| Some(tag.as_str()) != name.tag());
         let checks = others.map(|tag| async move {
-            // An invalid tag in the list could not be requested.
+            // An invalid tag cannot be requested, so it is skipped.
             let Ok(other) = name.with_tag(&tag) else { return Ok(None) };
             match self.resolve_without_mirrors(&other, credentials).await {
                 Ok(found) => Ok((found == *digest).then_some(tag)),
@@ -148,7 +149,7 @@ impl RegistryClient {
         credentials: Option<&Credentials>,
         extract_names: impl Fn(T) -> Option<Vec<String>>,
     ) -> Result<Vec<String>, RegistryError> {
-        // The number of attempts, here 1, is only part of other errors.
+        // `into_error` takes the number of attempts, but does not use it for a protocol error.
         let protocol_error =
             |what: String| Failure::Permanent(PermanentFailure::Protocol(what)).into_error(name, 1);
         let mut all: Vec<String> = Vec::new();
@@ -157,6 +158,7 @@ impl RegistryClient {
         while let Some(url) = next
             && all.len() < MAX_NAMES
         {
+            // A URL that was requested before means that the links form a cycle.
             if requested.len() >= MAX_PAGES || !requested.insert(url.clone()) {
                 return Err(protocol_error("it sent a list of names without end".to_owned()));
             }
@@ -175,12 +177,12 @@ impl RegistryClient {
                 .await?;
             let page = serde_json::from_slice(&body)
                 .map_err(|_| protocol_error("it sent an invalid list of names".to_owned()))?;
-            let page = extract_names(page).unwrap_or_default();
-            // The names are printed to terminals.
-            if let Some(bad) = page.iter().find(|name| !name.bytes().all(is_valid_character)) {
+            let names = extract_names(page).unwrap_or_default();
+            // The names are printed to terminals, so they must not contain control characters.
+            if let Some(bad) = names.iter().find(|name| !name.bytes().all(is_valid_character)) {
                 return Err(protocol_error(format!("it sent the invalid name {bad:?}")));
             }
-            all.extend(page);
+            all.extend(names);
             next = link.and_then(|link| resolve_link(&spec.url, &link));
         }
         Ok(all)
@@ -201,23 +203,35 @@ fn may_reject_tags(error: &RegistryError) -> bool {
     }
 }
 
-/// Returns the target of the link to the next page (RFC 8288).
+/// Returns the target of the link to the next page (RFC 8288). For example, the header
+/// `Link: </v2/_catalog?last=b>; rel="next"` gives `/v2/_catalog?last=b`.
 fn find_next_page(headers: &HeaderMap) -> Option<String> {
-    let values = headers.get_all(header::LINK).iter().filter_map(|value| value.to_str().ok());
-    // A target can contain commas and semicolons, but no angle brackets.
-    let mut links = values.flat_map(|value| value.split('<').skip(1)).filter_map(|link| link.split_once('>'));
-    let is_next = |parameters: &str| {
-        let mut parameters = parameters.split([';', ',']).filter_map(|parameter| parameter.split_once('='));
-        parameters.any(|(key, value)| {
-            let mut relations = value.trim().trim_matches('"').split(' ');
-            key.trim().eq_ignore_ascii_case("rel") && relations.any(|r| r.eq_ignore_ascii_case("next"))
-        })
-    };
-    links.find(|(_, parameters)| is_next(parameters)).map(|(target, _)| target.to_owned())
+    for value in headers.get_all(header::LINK).iter().filter_map(|value| value.to_str().ok()) {
+        // A header can contain several links, separated by commas. A target can contain commas too, but no
+        // angle brackets, so the header is split at those.
+        for link in value.split('<').skip(1) {
+            if let Some((target, parameters)) = link.split_once('>')
+                && has_relation_next(parameters)
+            {
+                return Some(target.to_owned());
+            }
+        }
+    }
+    None
 }
 
-/// Resolves a link in the response of `url`. The scheme and host stay the same, because registries behind a
-/// proxy may not know them, and because credentials are only sent to the registry.
+/// Returns whether the parameters of a link, such as `; rel="next last"`, contain the relation `next`.
+fn has_relation_next(parameters: &str) -> bool {
+    let mut pairs = parameters.split([';', ',']).filter_map(|parameter| parameter.split_once('='));
+    pairs.any(|(key, value)| {
+        let mut relations = value.trim().trim_matches('"').split(' ');
+        key.trim().eq_ignore_ascii_case("rel") && relations.any(|r| r.eq_ignore_ascii_case("next"))
+    })
+}
+
+/// Resolves a link in the response of `url`. Only the path and the query are taken from the link. Its scheme
+/// and host are ignored for two reasons: a registry behind a proxy may not know its public ones, and
+/// credentials must only be sent to the registry.
 fn resolve_link(url: &str, link: &str) -> Option<String> {
     let mut next = Url::parse(url).ok()?;
     let target = next.join(link).ok()?;
@@ -226,7 +240,8 @@ fn resolve_link(url: &str, link: &str) -> Option<String> {
     Some(next.into())
 }
 
-/// Returns a name for requests that concern the whole registry. Its repository is only a placeholder.
+/// Returns a dummy image name for requests that concern the whole registry, because the functions that send
+/// requests take an image name. The repository `all` has no meaning.
 pub(super) fn build_registry_name(registry: &str) -> Result<ImageName, RegistryError> {
     format!("{registry}/all")
         .parse::<ImageName>()

@@ -53,9 +53,11 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
             attempt.follow()
         }
     });
-    // Without `no_proxy`, the client would also use the environment's proxies for loopback addresses.
+    // By default, reqwest uses the environment's proxies, even for loopback addresses. `no_proxy` turns that
+    // off, and the proxies are added again below, with an exception for this machine.
     let mut builder = wharf_tls::http::prepare_client(tls).no_proxy();
-    // The first matching proxy is used, so tunnels take precedence.
+    // Tunnels are local proxies for registries that this machine cannot reach directly. The first matching
+    // proxy is used, so they are added first.
     if let Some(tunnels) = options.tunnels.clone() {
         builder = builder.proxy(Proxy::custom(move |url| tunnels.find_proxy(url)));
     }
@@ -72,11 +74,13 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
 /// Returns the proxies that the environment defines, in the order in which they are tried. This machine is
 /// always accessed directly.
 fn find_environment_proxies() -> Vec<Proxy> {
+    // Reads a variable by its upper-case name, or else by its lower-case name.
     let variable = |name: &str| {
         let names = [name.to_ascii_uppercase(), name.to_owned()];
         names.iter().find_map(|name| std::env::var(name).ok()).unwrap_or_default()
     };
-    // Web servers set HTTP_PROXY for CGI programs from a header that the client controls.
+    // `REQUEST_METHOD` means that this is a CGI program. A web server then sets `HTTP_PROXY` from a request
+    // header, which an attacker controls, so no variable is trusted.
     if std::env::var_os("REQUEST_METHOD").is_some() {
         return Vec::new();
     }

@@ -64,8 +64,9 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Returns whether the image does not exist, is not accessible or has an invalid manifest, so that a
-    /// retry would give the same result. This is unknown if the registry is unreachable or overloaded.
+    /// Returns whether the registry has given a definite negative answer, which a retry would repeat: the
+    /// image does not exist, is not accessible, or has an invalid manifest. Returns false if the registry is
+    /// unreachable or overloaded, because that says nothing about the image.
     #[must_use]
     pub fn denies_image(&self) -> bool {
         match self {
@@ -148,11 +149,14 @@ impl From<reqwest::Error> for Failure {
 
 /// Returns the innermost cause. reqwest wraps causes several levels deep, and only the last one is specific.
 fn find_innermost_cause(e: &reqwest::Error) -> String {
-    // The URL may contain a signature, so it is never shown.
+    // The text of the outermost error contains the URL, which may contain a secret signature. So an error
+    // without a cause gets a fixed text.
     if e.source().is_none() { "the request failed".to_owned() } else { wharf_tls::http::find_cause(e) }
 }
 
 impl Failure {
+    /// Converts the last failure of a request for the image `name` into the public error. A transient failure
+    /// becomes `Unreachable`, the only variant that shows the number of `attempts`.
     pub(super) fn into_error(self, name: &ImageName, attempts: u32) -> RegistryError {
         let registry = name.registry().to_owned();
         let failure = match self {

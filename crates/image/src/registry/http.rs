@@ -46,11 +46,13 @@ const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Http {
     options: RegistryOptions,
     pub(super) settings: Arc<RwLock<RegistrySettings>>,
-    /// Set if the cluster's credentials in `settings` are not used.
+    /// Set if the registry logins that the cluster has distributed (`settings.logins`) must not be used.
     pub(super) ignores_logins: bool,
     tokens: Tokens,
+    /// Built for the first request.
     clients: OnceCell<Clients>,
     pub(super) certificate: Arc<ClientCertificate>,
+    /// False if the client certificate is never presented. Its CAs are still trusted for servers.
     sends_certificate: bool,
     /// Registries on this machine. The value is true if the registry supports TLS.
     loopback_tls: Mutex<HashMap<String, bool>>,
@@ -87,7 +89,7 @@ impl Http {
 
     /// Returns a sender that uses neither the client certificate nor the logins of the cluster.
     pub(super) fn without_cluster_identity(&self) -> Self {
-        // The certificate's authorities are still trusted.
+        // `certificate` is kept, because servers are verified with its CAs.
         Http { sends_certificate: false, ..self.without_cluster_logins() }
     }
 
@@ -120,13 +122,16 @@ impl Http {
         format!("{}/v2/{rest}", self.base_url(registry).await)
     }
 
-    /// Returns `https://HOST`, or the same with `http`. The first call also finds out whether the registry
-    /// needs a tunnel.
+    /// Returns `https://HOST`, or the same with `http`. The host is the registry's own, or that of the
+    /// replica that has taken over after a failover. The first call for a registry can send requests to find
+    /// out whether it supports TLS, or needs a tunnel.
     pub(super) async fn base_url(&self, registry: &str) -> String {
         // Docker Hub's registry has another host name than in image names.
-        let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+        let default_host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
         let moved_to = self.settings.read().addresses.get(registry).cloned();
-        let mut host = moved_to.unwrap_or_else(|| host.to_owned());
+        let mut host = moved_to.unwrap_or_else(|| default_host.to_owned());
+        // Plain HTTP is used if the options or the cluster's settings say so, or for a local registry without
+        // TLS.
         let uses_plain_http = self.options.plain_http.contains(registry)
             || self.settings.read().plain_http.contains(registry)
             || (is_loopback(registry) && !self.loopback_has_tls(&host).await);
@@ -135,20 +140,25 @@ impl Http {
             && let Some(tunnels) = &self.options.tunnels
             && let Ok(client) = self.client().await
         {
+            // This also sets up a tunnel if one is needed. The HTTP client then uses it as its proxy.
             host = tunnels.choose_route(client, registry).boxed().await;
         }
         format!("{}://{host}", if uses_plain_http { "http" } else { "https" })
     }
 
-    /// Detects whether a registry on this machine supports TLS. Plain HTTP is also allowed there.
+    /// Detects whether a registry on this machine supports TLS, and caches the answer.
     async fn loopback_has_tls(&self, registry: &str) -> bool {
         if let Some(cached) = self.loopback_tls.lock().get(registry) {
             return *cached;
         }
+        // If the client cannot be built, the answer does not matter: the caller's request fails with that
+        // error.
         let Ok(client) = self.client().await else { return true };
         let response = client.get(format!("https://{registry}/v2/")).timeout(LOOPBACK_TIMEOUT).send().await;
         let has_tls = match response.map_err(Failure::from) {
             Ok(_) => true,
+            // Any TLS error shows that the server speaks TLS, except for the one that a plain HTTP response
+            // causes.
             Err(Failure::Permanent(PermanentFailure::Tls(cause))) => !cause.contains(NO_TLS),
             // Some servers without TLS close the connection during the handshake.
             Err(Failure::Transient(cause)) if cause.contains("handshake eof") => false,
@@ -166,12 +176,14 @@ impl Http {
     async fn clients(&self) -> Result<&Clients, Failure> {
         let options = self.options.clone();
         let certificate = self.certificate.clone();
-        let is_sent = self.sends_certificate;
+        let sends_certificate = self.sends_certificate;
         self.clients
             .get_or_try_init(async || {
                 // Reading the system's certificates takes time.
-                let built =
-                    tokio::task::spawn_blocking(move || build_clients(&options, certificate, is_sent)).await;
+                let built = tokio::task::spawn_blocking(move || {
+                    build_clients(&options, certificate, sends_certificate)
+                })
+                .await;
                 built.unwrap_or_else(|_| Err(anyhow::anyhow!("the setup was interrupted")))
             })
             .await
@@ -208,8 +220,12 @@ impl Http {
         }
     }
 
-    /// Waits before the next attempt. `failed` is the number of failed attempts so far, and `failure` the
-    /// reason of the last one. Returns an error if no further attempt is made.
+    /// Decides whether to retry after `failed` failed attempts, of which the last one ended with `failure`.
+    /// If so, waits for the backoff delay and returns `None`. Returns the final error without waiting if:
+    ///
+    /// * the failure is permanent,
+    /// * the registry requests a longer delay than `MAX_REQUESTED_DELAY`, or
+    /// * the maximum number of attempts is reached.
     pub(super) async fn wait_before_retry(
         &self,
         name: &ImageName,
@@ -222,16 +238,11 @@ impl Http {
         };
         let is_permanent = matches!(failure, Failure::Permanent(_)) || requested_delay > MAX_REQUESTED_DELAY;
         if is_permanent || failed >= self.options.attempts.max(1) {
-            let mut error = failure.into_error(name, failed);
-            if let (RegistryError::Unreachable { registry, cause, .. }, Some(tunnels)) =
-                (&mut error, &self.options.tunnels)
-                && let Some(obstacle) = tunnels.find_tunnel_error(registry)
-            {
-                *cause = format!("{cause}; no tunnel leads there either: {obstacle}");
-            }
-            return Some(error);
+            return Some(self.add_tunnel_error(failure.into_error(name, failed)));
         }
         if let Some(tunnels) = &self.options.tunnels {
+            // If the request went to a replica that had taken over, the next attempt looks for the primary
+            // again.
             tunnels.forget_move(name.registry());
         }
         tracing::debug!(registry = name.registry(), failed, ?failure, "retrying");
@@ -244,7 +255,19 @@ impl Http {
         None
     }
 
-    /// Sends a request once, or twice if the registry requires a token.
+    /// If the registry is unreachable and a tunnel to it could not be opened, adds the reason to the error.
+    fn add_tunnel_error(&self, mut error: RegistryError) -> RegistryError {
+        if let RegistryError::Unreachable { registry, cause, .. } = &mut error
+            && let Some(tunnels) = &self.options.tunnels
+            && let Some(obstacle) = tunnels.find_tunnel_error(registry)
+        {
+            *cause = format!("{cause}; no tunnel leads there either: {obstacle}");
+        }
+        error
+    }
+
+    /// Makes one attempt. It sends the request with the cached authorization, if any. After a 401 response,
+    /// it answers the registry's challenge, and sends the request a second time.
     pub(super) async fn send_once(
         &self,
         name: &ImageName,
@@ -253,28 +276,21 @@ impl Http {
     ) -> Result<Response, Failure> {
         let client = self.client().await?;
         let cached = self.tokens.get(name, &spec.access, credentials);
-        let response = self.transmit(spec, Some(name), cached.as_ref()).await?;
-        let response = if response.status() == StatusCode::UNAUTHORIZED {
-            // If a registry is configured as plain HTTP, this includes its token server.
+        let mut response = self.transmit(spec, Some(name), cached.as_ref()).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            // If a registry is accessed over plain HTTP, its token server may use plain HTTP too.
             let uses_plain_http = self.base_url(name.registry()).await.starts_with("http:");
-            let authorization = self.tokens.authorize(
-                client,
-                name,
-                &spec.access,
-                credentials,
-                response.headers(),
-                uses_plain_http,
-            );
-            let authorization = authorization.await?;
-            match authorization {
-                Some(authorization) if cached.as_ref() != Some(&authorization) => {
-                    self.transmit(spec, Some(name), Some(&authorization)).await?
-                }
-                _ => response,
+            let renewed = self
+                .tokens
+                .authorize(client, name, &spec.access, credentials, response.headers(), uses_plain_http)
+                .await?;
+            // Repeating the request with the authorization that was just refused would be useless.
+            if let Some(renewed) = renewed
+                && cached.as_ref() != Some(&renewed)
+            {
+                response = self.transmit(spec, Some(name), Some(&renewed)).await?;
             }
-        } else {
-            response
-        };
+        }
         self.check(response, credentials.is_some()).await
     }
 
@@ -284,8 +300,8 @@ impl Http {
         self.check(response, false).await
     }
 
-    /// Sends a request with the given authorization, and returns any response. `image` is absent for other
-    /// servers than its registry.
+    /// Sends a request with the given authorization, and returns the response whatever its status. `image` is
+    /// the image in whose registry the URL lies, or `None` for a request to another server.
     async fn transmit(
         &self,
         spec: &RequestSpec,
@@ -294,8 +310,9 @@ impl Http {
     ) -> Result<Response, Failure> {
         let clients = self.clients().await?;
         let client = if spec.body.is_some() { &clients.upload } else { &clients.default };
-        // Rebuild `SCHEME://HOST/` for each attempt, because another replica may have become the registry's
-        // primary.
+        // The scheme and host are determined again for each attempt, because another replica may have become
+        // the registry's primary. So only the rest is taken from the URL: `https://HOST/v2/a?b` gives
+        // `v2/a?b`.
         let path_and_query = spec.url.splitn(4, '/').nth(3);
         let url = match (image, path_and_query) {
             (Some(name), Some(path)) => format!("{}/{path}", self.base_url(name.registry()).await),
@@ -305,6 +322,7 @@ impl Http {
         for (key, value) in &spec.headers {
             request = request.header(key, value);
         }
+        // The cluster's registry needs a further header for private images, see `node_rights.rs`.
         if let Some((key, value)) = image.and_then(|name| self.find_permission_header(name, &url)) {
             request = request.header(key, value);
         }
@@ -313,6 +331,7 @@ impl Http {
         }
         match &spec.body {
             Some(body) => body.send(request, self.options.write_timeout).await,
+            // A POST without a body states its length of 0 explicitly.
             None if spec.method == Method::POST => {
                 Ok(request.header(CONTENT_LENGTH, 0).body(Bytes::new()).send().await?)
             }
@@ -343,8 +362,9 @@ pub(super) async fn check_response(response: Response, with_credentials: bool) -
     let retry_delay = parse_retry_after(response.headers());
     let body = read_body(response, MAX_ERROR_BODY).await.unwrap_or_default();
     let detail = parse_error_message(&body);
-    let is_transient = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
-    if is_transient || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT) {
+    let is_transient = (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
+        || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
+    if is_transient {
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         let cause = format!("it returned status {}{detail}", status.as_u16());
         return Err(match retry_delay {

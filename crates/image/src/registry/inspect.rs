@@ -1,4 +1,4 @@
-//! Inspects images without pulling them.
+//! Reads the manifest and the configuration of an image in a registry, without downloading its layers.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ pub struct ImageVariant {
 }
 
 impl RegistryClient {
-    /// Describes the image for a platform in the manifest or index `top`, if it has one.
+    /// Describes the image that `platform` would run, starting from the manifest or index `top`. Returns
+    /// `None` if there is no such image.
     pub(super) async fn describe_variant(
         &self,
         PullSource { name, credentials }: &PullSource,
@@ -53,7 +54,7 @@ impl RegistryClient {
             name: name.familiar(),
             cause: ManifestError::Malformed(error.to_string()),
         })?;
-        // Some old tools name no architecture.
+        // Some old tools name no architecture. Such an image is assumed to fit.
         let image_platform = if config.architecture.is_empty() {
             platform.clone()
         } else {

@@ -1,8 +1,8 @@
 //! Lookups of digests, manifests and tags that also use a registry's mirrors and the cluster's pull-through
 //! cache, because the registry itself may be unreachable from this machine.
 //!
-//! Most lookups ask the mirrors first (`ask_in_order`), as a pull does. `probe_digest` and `probe_tags` need
-//! current answers without using up a registry's rate limit for pulls, so they ask the registry first
+//! Most lookups ask the mirrors first (`ask_mirrors_first`), as a pull does. `probe_digest` and `probe_tags`
+//! need current answers without using up a registry's rate limit for pulls, so they ask the registry first
 //! (`ask_registry_first`).
 
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl RegistryClient {
         let resolve = |source: PullSource| async move {
             self.resolve_without_mirrors(&source.name, source.credentials.as_ref()).await
         };
-        self.ask_in_order(name, credentials, RESOLVE_TIMEOUT, resolve).await
+        self.ask_mirrors_first(name, credentials, RESOLVE_TIMEOUT, resolve).await
     }
 
     /// Downloads the manifest or index that a name refers to now. Returns it with the place that has its
@@ -52,7 +52,7 @@ impl RegistryClient {
         let fetch = |source: PullSource| async move {
             Ok((self.fetch_manifest(&source.name, source.credentials.as_ref()).await?, source))
         };
-        self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, fetch).await
+        self.ask_mirrors_first(name, credentials, DOWNLOAD_TIMEOUT, fetch).await
     }
 
     /// Lists the tags that can be pulled from a name's repository.
@@ -61,12 +61,15 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Vec<String>, RegistryError> {
-        self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, |source| self.list_tags_at(name, source)).await
+        self.ask_mirrors_first(name, credentials, DOWNLOAD_TIMEOUT, |source| self.list_tags_at(name, source))
+            .await
     }
 
+    /// Lists the tags of the image `name` at one source: its own registry, a mirror or the cache.
     async fn list_tags_at(&self, name: &ImageName, source: PullSource) -> Result<Vec<String>, RegistryError> {
         let tags = self.list_tags(&source.name, source.credentials.as_ref()).await?;
-        // A mirror without the repository has no tags. Neither has the cache, which stores images by digest.
+        // A mirror that lacks the repository reports no tags, and so does the cache, which stores images by
+        // digest. That says nothing about the registry, so it becomes an error, and the next source is asked.
         if tags.is_empty() && source.name.registry() != name.registry() {
             let registry = source.name.registry().to_owned();
             return Err(RegistryError::Protocol {
@@ -93,12 +96,14 @@ impl RegistryClient {
     /// Lists the tags of a name's repository. The registry itself is asked first, because a mirror may only
     /// have old ones.
     pub async fn probe_tags(&self, name: &ImageName) -> Result<Vec<String>, RegistryError> {
-        // A list can have hundreds of pages, and each request has its own timeout.
+        // There is no overall time limit, because a list can have hundreds of pages. Each request has its own
+        // timeout.
         self.ask_registry_first(name, Duration::MAX, |source| self.list_tags_at(name, source)).await
     }
 
-    /// Describes the image that a platform would run, or returns `None` if there is none. This counts as a
-    /// pull. The name should have a digest, because mirrors are asked first.
+    /// Describes the image that a platform would run, or returns `None` if there is none. This counts towards
+    /// the registry's rate limit for pulls. The name should have a digest, because mirrors are asked first,
+    /// and a mirror may resolve a tag to an outdated image.
     pub async fn probe_variant(
         &self,
         name: &ImageName,
@@ -116,9 +121,9 @@ impl RegistryClient {
         time_limit: Duration,
         ask: impl Fn(PullSource) -> F,
     ) -> Result<T, RegistryError> {
-        let mut mirrors = self.list_sources(name);
-        mirrors.retain(|source| source.registry() != name.registry());
+        let mirrors = self.list_mirrors(name);
         let credentials = self.stored_credentials(name.registry()).await;
+        // Without mirrors there is no alternative, so giving up early would gain nothing.
         let limit = if mirrors.is_empty() { Duration::MAX } else { time_limit };
         let error = match timeout(limit, ask(PullSource { name: name.clone(), credentials })).await {
             Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
@@ -135,21 +140,20 @@ impl RegistryClient {
                 return Ok(answer);
             }
         }
+        // No mirror has answered either, so the registry's error is reported.
         Err(error)
     }
 
     /// Returns the first answer of a mirror within `mirror_timeout`, or else the answer of the registry
     /// itself. `credentials` are only for the registry itself.
-    async fn ask_in_order<T, F: Future<Output = Result<T, RegistryError>>>(
+    async fn ask_mirrors_first<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         name: &ImageName,
         credentials: Option<&Credentials>,
         mirror_timeout: Duration,
         ask: impl Fn(PullSource) -> F,
     ) -> Result<T, RegistryError> {
-        for mirror in
-            self.list_sources(name).into_iter().filter(|source| source.registry() != name.registry())
-        {
+        for mirror in self.list_mirrors(name) {
             let credentials = self.stored_credentials(mirror.registry()).await;
             if let Ok(Ok(answer)) =
                 timeout(mirror_timeout, ask(PullSource { name: mirror, credentials })).await
@@ -159,5 +163,12 @@ impl RegistryClient {
         }
         let credentials = self.credentials_or_stored(credentials, name).await;
         ask(PullSource { name: name.clone(), credentials }).await
+    }
+
+    /// Returns the names of an image in its registry's mirrors, or in the cache.
+    fn list_mirrors(&self, name: &ImageName) -> Vec<ImageName> {
+        let mut sources = self.list_sources(name);
+        sources.retain(|source| source.registry() != name.registry());
+        sources
     }
 }

@@ -1,12 +1,14 @@
-//! HTTP headers that keep the cluster's private images from users of a node's own Docker socket.
+//! HTTP headers that keep the cluster's private images from the local users of a node's Docker socket.
 //!
-//! The node's client certificate alone is not enough, because these users pull with it, too:
+//! These users have no permissions in the cluster, but their pulls carry the node's client certificate, like
+//! the pulls for the cluster's tasks. So the cluster's registry needs a header to tell them apart, in two
+//! cases:
 //!
-//! * The cluster's pull-through cache fetches private images with the cluster's logins. It serves them only
-//!   with [`LOGIN_PROOF_HEADER`], a hash that proves that the client has the same login. Requests for users
-//!   of the socket do not use these logins.
-//! * Their requests for cluster-wide images (`docker/…`) carry [`NODE_USER_HEADER`], so that the registry
-//!   refuses them.
+//! * As a pull-through cache, it fetches private images with the registry logins of the cluster. It serves
+//!   such an image only to a request with [`LOGIN_PROOF_HEADER`], a hash that proves that the client has the
+//!   same login. Requests for local users do not use these logins, and so lack the header.
+//! * It stores the images that were created through the cluster's Docker API, in the repositories `docker/…`.
+//!   Requests of local users for these carry [`NODE_USER_HEADER`], and the registry refuses them.
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
@@ -16,8 +18,8 @@ use crate::registry::http::Http;
 
 /// Header with the result of [`Credentials::prove`].
 pub const LOGIN_PROOF_HEADER: &str = "wharf-login-proof";
-/// Header of requests for users of a node's socket. They do not get the images of the cluster's endpoint of
-/// Docker's API, which may have been pulled with a login.
+/// Header that marks a request of a local user of a node's socket. Such users may not read the repositories
+/// `docker/…`, because the images in them may have been pulled with a login.
 pub const NODE_USER_HEADER: &str = "wharf-node-user";
 
 impl Credentials {
@@ -39,6 +41,7 @@ impl Http {
         name: &ImageName,
         url: &str,
     ) -> Option<(&'static str, String)> {
+        // Only the clients for local users ignore the cluster's logins.
         if self.ignores_logins {
             return is_shared_repository(name.repository()).then(|| (NODE_USER_HEADER, "true".to_owned()));
         }
@@ -47,6 +50,7 @@ impl Http {
         if !url.starts_with("https:") {
             return None;
         }
+        // Only a request to the cache has an upstream: the registry from which the cache gets the image.
         let upstream = name.upstream()?;
         Some((LOGIN_PROOF_HEADER, self.settings.read().logins.get(upstream)?.prove(name.repository())))
     }

@@ -13,13 +13,13 @@ use crate::registry::{Credentials, RegistryClient};
 pub struct RegistrySettings {
     /// Registries that are accessed over plain HTTP.
     pub plain_http: HashSet<String>,
-    /// Addresses of the registries that another machine serves after a failover.
+    /// Registries that have moved to another machine in a failover, each with the address of that machine.
     pub addresses: HashMap<String, String>,
     /// Mirrors of each registry, which are tried before the registry itself.
     pub mirrors: HashMap<String, Vec<String>>,
-    /// Registry through which images of registries without mirrors are pulled first.
+    /// Host of the cluster's pull-through cache. It acts as the mirror of every registry that has no mirrors.
     pub cache: Option<String>,
-    /// Default credentials of each registry.
+    /// Credentials for each registry, which are used if the caller gives none.
     pub logins: HashMap<String, Credentials>,
     /// Path of Docker's configuration. Its credentials take precedence over `logins`.
     pub docker_config: Option<PathBuf>,
@@ -60,35 +60,39 @@ impl RegistryClient {
         // Invalid host names are skipped.
         let mut sources: Vec<ImageName> = match settings.mirrors.get(name.registry()) {
             Some(mirrors) => mirrors.iter().filter_map(|host| name.in_registry(host).ok()).collect(),
-            // The cache cannot be used, because a loopback address would lead it to its own machine.
+            // The cache runs on another machine, where a loopback address would mean that machine.
             None if is_loopback(name.registry()) => Vec::new(),
-            None => {
-                let cache = settings.cache.iter().filter(|cache| *cache != name.registry());
-                cache.filter_map(|host| name.through_cache(host).ok()).collect()
-            }
+            None => match &settings.cache {
+                Some(cache) if cache != name.registry() => name.through_cache(cache).into_iter().collect(),
+                // There is no cache, or the image belongs to the registry that is the cache.
+                _ => Vec::new(),
+            },
         };
         sources.push(name.clone());
         sources
     }
 
-    /// Returns the stored credentials for a registry.
+    /// Returns the stored credentials for a registry: those in Docker's configuration, or else those in
+    /// `logins`.
     pub async fn stored_credentials(&self, registry: &str) -> Option<Credentials> {
-        let (stored, file) = {
+        let (login, config_path) = {
             let settings = self.http.settings.read();
+            // The clients for local users of a node's Docker socket must not use the cluster's logins.
             let login = if self.http.ignores_logins { None } else { settings.logins.get(registry) };
             (login.cloned(), settings.docker_config.clone())
         };
-        let Some(file) = file else { return stored };
+        let Some(config_path) = config_path else { return login };
         let registry = registry.to_owned();
-        let found =
-            tokio::task::spawn_blocking(move || docker_config::read_credentials(&file, &registry)).await;
-        match found {
-            Ok(Ok(found)) => found.or(stored),
+        let lookup =
+            tokio::task::spawn_blocking(move || docker_config::read_credentials(&config_path, &registry))
+                .await;
+        match lookup {
+            Ok(Ok(from_docker)) => from_docker.or(login),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot read registry credentials from Docker's configuration");
-                stored
+                login
             }
-            Err(_) => stored,
+            Err(_) => login,
         }
     }
 }

@@ -37,26 +37,27 @@ impl RegistryClient {
         }
         let response = self.http.send_once(name, credentials, &spec).await.map_err(to_error)?;
         let length = response.headers().get(header::CONTENT_LENGTH);
-        let remaining: u64 = length
+        let body_length: u64 = length
             .and_then(|length| length.to_str().ok()?.parse().ok())
             .ok_or_else(|| protocol_error("it did not send the size of a blob"))?;
-        let is_part = offset > 0 && continues_at(&response, offset);
-        if response.status() == StatusCode::PARTIAL_CONTENT && !is_part {
+        let starts_at_offset = offset > 0 && continues_at(&response, offset);
+        if response.status() == StatusCode::PARTIAL_CONTENT && !starts_at_offset {
             return Err(protocol_error("it sent a different range than requested"));
         }
         let name = name.clone();
         let bytes = response.bytes_stream().map_err(move |error| Failure::from(error).into_error(&name, 1));
-        if is_part {
-            return Ok(BlobStream { size: offset + remaining, bytes: bytes.boxed() });
+        if starts_at_offset {
+            return Ok(BlobStream { size: offset + body_length, bytes: bytes.boxed() });
         }
         // The registry has sent the whole blob. If `offset` is not 0, it does not support ranges, so the data
         // before the offset is skipped here.
         let mut skipped = 0;
         let bytes = bytes.map_ok(move |mut data| {
-            let length = usize::try_from(offset - skipped).unwrap_or(usize::MAX).min(data.len());
-            skipped += length as u64;
-            data.split_off(length)
+            let to_skip = usize::try_from(offset - skipped).unwrap_or(usize::MAX).min(data.len());
+            skipped += to_skip as u64;
+            // This returns the bytes after the skipped ones.
+            data.split_off(to_skip)
         });
-        Ok(BlobStream { size: remaining, bytes: bytes.boxed() })
+        Ok(BlobStream { size: body_length, bytes: bytes.boxed() })
     }
 }

@@ -39,14 +39,16 @@ pub(super) struct ClientCertificate(RwLock<Option<IssuedKey>>);
 #[derive(Debug)]
 struct IssuedKey {
     key: Arc<CertifiedKey>,
-    /// Names of the authority.
+    /// Subject names of the CAs that have signed the certificate.
     issuers: Vec<DistinguishedName>,
+    /// The same CAs, for verifying servers.
     authorities: RootCertStore,
 }
 
 impl ClientCertificate {
-    /// Sets the certificate of the options if there is none yet. The clients are built for the first request,
-    /// and [`ClientCertificate::replace`] may have set a newer one before.
+    /// Sets the certificate from the client's options, unless there is one already. This runs only at the
+    /// first request, so [`ClientCertificate::replace`] may have set a newer certificate before, which must
+    /// be kept.
     pub(super) fn initialize(&self, identity: &ClientIdentity) -> Result<()> {
         let parsed = parse_identity(identity)?;
         self.0.write().get_or_insert(parsed);
@@ -97,12 +99,14 @@ pub(super) fn build_client_config(
     // works without them.
     add_system_roots(&mut roots);
     let builder = configure_client_trusting(ServerVerifier { roots, certificate: certificate.clone() })?;
+    // The default is empty, so the resolver then has no certificate to send.
     let sent = if sends_certificate { certificate } else { Arc::default() };
     Ok(builder.with_client_cert_resolver(Arc::new(CertificateResolver(sent))))
 }
 
-/// Trusts fixed authorities, and the authorities of the current client certificate, which change when a
-/// cluster rotates its authority.
+/// Verifies a registry's certificate. It first tries the cluster's CAs, which come with the current client
+/// certificate and change in a CA rotation. Then it tries the fixed `roots`: the system's CAs and the extra
+/// ones.
 #[derive(Debug)]
 struct ServerVerifier {
     roots: RootCertStore,
@@ -124,30 +128,33 @@ impl ServerTrust for ServerVerifier {
         let leaf = ParsedCertificate::try_from(leaf)?;
         let client_identity = self.certificate.0.read();
         let Some(client_identity) = client_identity.as_ref() else { return verify(&leaf, &self.roots) };
-        // Try the cluster's CAs first. During a CA rotation, the server sends a second certificate for the
-        // same key, issued by the new CA.
-        let second = intermediates.first().and_then(|der| ParsedCertificate::try_from(der).ok());
-        let rotated_certificate =
-            second.filter(|second| second.subject_public_key_info() == leaf.subject_public_key_info());
-        let result = verify(&leaf, &client_identity.authorities).or_else(|error| {
-            rotated_certificate.map_or(Err(error), |rotated_certificate| {
-                verify(&rotated_certificate, &client_identity.authorities)
-            })
-        });
-        // Otherwise, try the system's CAs, and report the more specific error.
-        match result {
+        let mut cluster_result = verify(&leaf, &client_identity.authorities);
+        // During a CA rotation, the server sends a second certificate for the same key, issued by the new CA.
+        // It counts in place of the first one.
+        if cluster_result.is_err()
+            && let Some(second) = intermediates.first().and_then(|der| ParsedCertificate::try_from(der).ok())
+            && second.subject_public_key_info() == leaf.subject_public_key_info()
+        {
+            cluster_result = verify(&second, &client_identity.authorities);
+        }
+        match cluster_result {
+            Ok(()) => Ok(()),
+            // The cluster has not issued this certificate, so the fixed roots decide, and their error is
+            // reported.
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => verify(&leaf, &self.roots),
-            // The error can also be about a certificate in the chain that the system's roots do not need.
-            Err(error) => verify(&leaf, &self.roots).or(Err(error)),
-            Ok(()) => Ok(()),
+            // Another error, such as an expiry, can concern a certificate in the chain that the fixed roots
+            // do not need. So they are tried too. If they also fail, the first error is reported, which is
+            // more specific.
+            Err(cluster_error) => verify(&leaf, &self.roots).or(Err(cluster_error)),
         }
     }
 }
 
-/// Chooses the client certificate for a connection. Only servers that request a certificate of its authority
-/// get it. The registry of another cluster would reject it, and accepts clients without a certificate.
+/// Chooses the client certificate for a connection. It is sent only to a server that asks for certificates of
+/// its CA. The registry of another cluster would reject it, although it accepts clients without a
+/// certificate.
 #[derive(Debug)]
 struct CertificateResolver(Arc<ClientCertificate>);
 

@@ -1,9 +1,12 @@
 //! Finds a route to a registry that this machine cannot reach directly, for example from behind a firewall.
 //!
-//! The first request to a registry probes it. If it does not answer within `TUNNEL_DELAY`, or is a standby,
-//! the caller's `open` function is asked for a [`Detour`]: a tunnel, or the address of the replica that has
-//! taken over. The result is cached for later requests. A tunnel is an HTTP proxy for one registry, so TLS
-//! and the client certificate stay between this machine and the registry.
+//! The first request to a registry probes it. The probe fails if the registry is unreachable, or if it is a
+//! standby: a replica of the cluster's registry that is not the primary. Then, or if the probe takes longer
+//! than `TUNNEL_DELAY`, the caller's `open` function is asked for a [`Detour`]: a tunnel, or the address of
+//! the replica that has taken over. The result is cached for later requests.
+//!
+//! A tunnel is an HTTP proxy for one registry, so TLS and the client certificate stay between this machine
+//! and the registry.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -43,7 +46,7 @@ pub struct Tunnels {
 enum Route {
     Direct,
     Detour(Detour),
-    /// The registry did not respond in time, and there is no tunnel for this reason. Requests are sent
+    /// The probe has failed or was slow, and `open` has found no detour, for this reason. Requests are sent
     /// directly.
     NoTunnel(String),
 }
@@ -62,7 +65,9 @@ impl Tunnels {
         Tunnels { open: Box::new(open), routes: Mutex::default() }
     }
 
-    /// Chooses the way to a registry with TLS, unless it is chosen already. Returns the host for its URLs.
+    /// Chooses the route to a registry with TLS, unless it is cached. Returns the host for its URLs, which
+    /// differs from `registry` only after a failover. A tunnel does not change the host: the HTTP client gets
+    /// it from `find_proxy`.
     pub(super) async fn choose_route(&self, client: &Client, registry: &str) -> String {
         let Some(Route::Detour(Detour::Moved(address))) = self.choose_once(client, registry).await else {
             return registry.to_owned();
@@ -72,7 +77,8 @@ impl Tunnels {
         address
     }
 
-    /// Lets the next request look for the primary of a registry again, which may have moved back.
+    /// Removes the cached route if it is `Detour::Moved`. The next request then probes the registry again,
+    /// whose primary may have moved back.
     pub(super) fn forget_move(&self, registry: &str) {
         if let Some(url) = create_url(registry)
             && let Some(Route::Detour(Detour::Moved(_))) = self.get_route(&url)
@@ -81,12 +87,15 @@ impl Tunnels {
         }
     }
 
+    /// Returns the cached route, or finds and caches it. Concurrent callers share one probe. Returns `None`
+    /// if `registry` is not a valid host.
     async fn choose_once(&self, client: &Client, registry: &str) -> Option<Route> {
         let url = create_url(registry)?;
         let route = self.routes.lock().entry(url.origin().ascii_serialization()).or_default().clone();
         Some(route.get_or_init(|| self.find_route(client, registry, url)).await.clone())
     }
 
+    /// Probes the registry at `url`, and asks for a detour if needed.
     async fn find_route(&self, client: &Client, registry: &str, url: Url) -> Route {
         // A TCP connection would prove nothing: a private address can belong to another machine here, and
         // some VPNs accept every connection. Any response over TLS comes from the registry.
@@ -101,12 +110,16 @@ impl Tunnels {
         let opened = match tokio::time::timeout(TUNNEL_DELAY, &mut is_directly_reachable).await {
             Ok(true) => return Route::Direct,
             Ok(false) => (self.open)(registry.to_owned()).await,
+            // The probe is slow. It continues in parallel with `open`, and wins only if it succeeds first.
             Err(_) => tokio::select! {
                 true = is_directly_reachable => return Route::Direct,
                 opened = (self.open)(registry.to_owned()) => opened,
             },
         };
-        opened.map_or_else(Route::NoTunnel, Route::Detour)
+        match opened {
+            Ok(detour) => Route::Detour(detour),
+            Err(reason) => Route::NoTunnel(reason),
+        }
     }
 
     /// Returns the proxy for a request. Other servers, to which a registry redirects, have none.

@@ -110,8 +110,9 @@ impl<R: Read> ArchiveReader<R> {
         Ok(segments)
     }
 
-    /// Checks that segments are in order, do not overlap, lie within the file and match the stored data in
-    /// size.
+    /// Checks that the segments are in order, do not overlap, and lie within the file's `size`. Their lengths
+    /// must add up to the data that remains in the archive's current entry. Returns its arguments if all that
+    /// holds.
     fn check_map(&self, size: u64, segments: Vec<Segment>) -> Result<(u64, Vec<Segment>), ArchiveError> {
         let mut end = 0u64;
         let mut stored_size = 0u64;
@@ -139,7 +140,8 @@ impl<R: Read> ArchiveReader<R> {
 /// Returns the ranges of a file that contain data, or `None` if the file has no holes.
 pub(crate) fn find_data_segments(path: &Path, metadata: &Metadata) -> io::Result<Option<Vec<Segment>>> {
     let size = metadata.len();
-    // `blocks` counts units of 512 bytes, which is also the block size of archives.
+    // A file that occupies at least its size on disk is treated as having no holes. `blocks` counts units of
+    // 512 bytes, like `BLOCK_SIZE`.
     if metadata.blocks().saturating_mul(BLOCK_SIZE) >= size {
         return Ok(None);
     }
@@ -154,14 +156,15 @@ pub(crate) fn find_data_segments(path: &Path, metadata: &Metadata) -> io::Result
             Err(error) => return Err(error.into()),
         };
         let end = seek(&file, SeekFrom::Hole(start))?.min(size);
-        // Data after `size` was written after the size had been read.
+        // The file has grown since `metadata` was read, and this data lies beyond `size`.
         if end <= start {
             break;
         }
         segments.push(Segment { offset: start, length: end - start });
         position = end;
     }
-    // If there are too many segments, the smallest holes are stored as zeros. One more segment follows below.
+    // Readers accept at most `MAX_SEGMENTS` segments, including the end marker that is added below. While
+    // there are too many, the smallest holes are given up, and stored as zeros.
     let mut max_hole = BLOCK_SIZE;
     while segments.len() >= MAX_SEGMENTS {
         segments = merge_small_holes(segments, max_hole);
@@ -218,7 +221,9 @@ pub(crate) fn encode_content(path: &Path, segments: Vec<Segment>) -> io::Result<
 /// Reads the segments of a file in order.
 struct SegmentReader {
     file: File,
+    /// Segments after the current one.
     remaining: std::vec::IntoIter<Segment>,
+    /// Unread part of the current segment.
     current: Segment,
 }
 
@@ -252,33 +257,41 @@ struct NumberReader {
 }
 
 impl NumberReader {
+    /// Reads the digits up to the next newline, and returns their value.
     fn next<R: Read>(&mut self, archive: &mut ArchiveReader<R>) -> Result<u64, ArchiveError> {
+        // `None` until the first digit, so that an empty line is an error.
         let mut value: Option<u64> = None;
         loop {
-            if self.next_byte == self.block.len() {
-                let remaining = archive
-                    .unread_bytes
-                    .checked_sub(BLOCK_SIZE)
-                    .ok_or_else(|| archive.malformed("a sparse file's map is truncated"))?;
-                if !archive.read_block(&mut self.block)? {
-                    return Err(ArchiveError::Truncated(archive.last_name.clone()));
-                }
-                archive.unread_bytes = remaining;
-                self.next_byte = 0;
-            }
-            let byte = self.block[self.next_byte];
-            self.next_byte += 1;
+            let byte = self.read_byte(archive)?;
             let number_error = || archive.malformed("a sparse file's map contains an invalid number");
-            value = match (byte, value) {
-                (b'\n', Some(n)) => return Ok(n),
-                (b'0'..=b'9', n) => Some(
-                    n.unwrap_or(0)
-                        .checked_mul(10)
-                        .and_then(|n| n.checked_add(u64::from(byte - b'0')))
-                        .ok_or_else(number_error)?,
-                ),
+            match byte {
+                b'\n' => return value.ok_or_else(number_error),
+                b'0'..=b'9' => {
+                    let digit = u64::from(byte - b'0');
+                    let extended = value.unwrap_or(0).checked_mul(10).and_then(|n| n.checked_add(digit));
+                    value = Some(extended.ok_or_else(number_error)?);
+                }
                 _ => return Err(number_error()),
-            };
+            }
         }
+    }
+
+    /// Returns the next byte of the map. The map is part of the entry's data, so each block that is read is
+    /// subtracted from the entry's unread bytes.
+    fn read_byte<R: Read>(&mut self, archive: &mut ArchiveReader<R>) -> Result<u8, ArchiveError> {
+        if self.next_byte == self.block.len() {
+            let remaining = archive
+                .unread_bytes
+                .checked_sub(BLOCK_SIZE)
+                .ok_or_else(|| archive.malformed("a sparse file's map is truncated"))?;
+            if !archive.read_block(&mut self.block)? {
+                return Err(ArchiveError::Truncated(archive.last_name.clone()));
+            }
+            archive.unread_bytes = remaining;
+            self.next_byte = 0;
+        }
+        let byte = self.block[self.next_byte];
+        self.next_byte += 1;
+        Ok(byte)
     }
 }

@@ -1,4 +1,7 @@
-//! Writes files with all their attributes to a tar archive.
+//! Writes files with their attributes to a tar archive, such as a layer of an image or a copy of a volume.
+//!
+//! What does not fit into a tar header is written as PAX records, which precede the entry: extended
+//! attributes, exact times, unusual names, and the description of a sparse file.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -18,8 +21,7 @@ use crate::rootfs::file_copy::{FileHandle, IdMaps};
 pub(crate) enum Times {
     /// Start of 1970 for all files.
     Epoch,
-    /// The file's own time. Later times than this value, in seconds since 1970, are replaced by it. `None`
-    /// keeps all times.
+    /// The file's own time, but at most this limit, in seconds since 1970. `None` means no limit.
     NotAfter(Option<i64>),
 }
 
@@ -36,7 +38,7 @@ impl Times {
 /// Writer of a tar archive with the files of a directory tree.
 pub(crate) struct TreeWriter<W: Write> {
     builder: Builder<W>,
-    /// Owner of all files in the archive. If absent, files keep their owners.
+    /// User and group ID for all files in the archive. If absent, files keep their owners.
     owner: Option<(u32, u32)>,
     /// Translates owners to the container's IDs, unless `owner` is set.
     id_maps: IdMaps,
@@ -78,7 +80,7 @@ impl<W: Write> TreeWriter<W> {
         self.builder.finish()
     }
 
-    /// Adds an empty file owned by root, such as a whiteout.
+    /// Adds an empty file owned by root, such as a whiteout, which marks a deleted file in a layer.
     pub(crate) fn add_empty_file(&mut self, name: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
@@ -123,8 +125,8 @@ impl<W: Write> TreeWriter<W> {
         self.add(&file.path(), name, file.metadata())
     }
 
-    /// Adds the file at `path` as `name`. A further hard link to a file is stored as a link to the first one.
-    /// Sockets are skipped, because a copy cannot be connected to.
+    /// Adds the file at `path` as `name`, without the content of a directory. A further hard link to a file
+    /// is stored as a link to the first one. Sockets are skipped, because a copy cannot be connected to.
     pub(crate) fn add(&mut self, path: &Path, name: &Path, metadata: &Metadata) -> io::Result<()> {
         let kind = metadata.file_type();
         if kind.is_socket() {
@@ -133,58 +135,44 @@ impl<W: Write> TreeWriter<W> {
         if kind.is_symlink() {
             return self.add_symlink(name, &path.read_link()?, metadata);
         }
-        let full_name = name;
-        let (name, name_record) = encode_header_name(full_name);
+        let (header_name, name_record) = encode_header_name(name);
         let mut header = self.create_header(metadata);
         if kind.is_file() && metadata.nlink() > 1 {
-            let key = (metadata.dev(), metadata.ino());
-            if let Some(first) = self.links.get(&key).cloned() {
+            let inode = (metadata.dev(), metadata.ino());
+            if let Some(first_name) = self.links.get(&inode).cloned() {
                 self.add_pax_records(name_record.as_slice())?;
                 header.set_entry_type(EntryType::Link);
-                return self.builder.append_link(&mut header, name, first);
+                return self.builder.append_link(&mut header, header_name, first_name);
             }
-            self.links.insert(key, full_name.to_owned());
+            self.links.insert(inode, name.to_owned());
         }
+
         let mut records = self.pax_attributes(path)?;
         records.extend(self.pax_mtime(metadata));
         records.extend(name_record);
-        let segments = if kind.is_file() && self.preserve_all {
-            sparse::find_data_segments(path, metadata)?
-        } else {
-            None
-        };
-        if let Some(segments) = segments {
-            records.extend(sparse::build_pax_records(full_name, metadata.len()));
+        // A file with holes is stored as a map of its data segments, followed by only that data.
+        if kind.is_file()
+            && self.preserve_all
+            && let Some(segments) = sparse::find_data_segments(path, metadata)?
+        {
+            records.extend(sparse::build_pax_records(name, metadata.len()));
             self.add_pax_records(&records)?;
             header.set_entry_type(EntryType::Regular);
             let (size, data) = sparse::encode_content(path, segments)?;
             header.set_size(size);
-            return self.builder.append_data(&mut header, name, data);
+            return self.builder.append_data(&mut header, header_name, data);
         }
+
         self.add_pax_records(&records)?;
-        if kind.is_dir() {
-            header.set_entry_type(EntryType::Directory);
-            return self.builder.append_data(&mut header, name, io::empty());
-        }
         if kind.is_file() {
             header.set_entry_type(EntryType::Regular);
             header.set_size(metadata.len());
             let file =
                 ExactLengthReader { file: File::open(path)?.take(metadata.len()), remaining: metadata.len() };
-            return self.builder.append_data(&mut header, name, file);
+            return self.builder.append_data(&mut header, header_name, file);
         }
-        header.set_entry_type(if kind.is_char_device() {
-            EntryType::Char
-        } else if kind.is_block_device() {
-            EntryType::Block
-        } else {
-            EntryType::Fifo
-        });
-        if !kind.is_fifo() {
-            header.set_device_major(rustix::fs::major(metadata.rdev() as _))?;
-            header.set_device_minor(rustix::fs::minor(metadata.rdev() as _))?;
-        }
-        self.builder.append_data(&mut header, name, io::empty())
+        set_type_without_data(&mut header, metadata)?;
+        self.builder.append_data(&mut header, header_name, io::empty())
     }
 
     /// Returns the file's extended attributes as PAX records.
@@ -194,7 +182,8 @@ impl<W: Write> TreeWriter<W> {
         Ok(attributes.into_iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect())
     }
 
-    /// Returns the full modification time, which does not fit into a header.
+    /// Returns a PAX record with the modification time in nanoseconds, if `preserve_all` is set. A header has
+    /// only whole seconds.
     fn pax_mtime(&self, metadata: &Metadata) -> Option<Record> {
         self.preserve_all
             .then(|| ("mtime".to_owned(), format_time(metadata.mtime(), metadata.mtime_nsec()).into_bytes()))
@@ -210,17 +199,39 @@ impl<W: Write> TreeWriter<W> {
     }
 }
 
+/// Sets the entry type for a directory, a FIFO or a device, and the numbers of a device.
+fn set_type_without_data(header: &mut Header, metadata: &Metadata) -> io::Result<()> {
+    let kind = metadata.file_type();
+    if kind.is_dir() {
+        header.set_entry_type(EntryType::Directory);
+        return Ok(());
+    }
+    header.set_entry_type(if kind.is_char_device() {
+        EntryType::Char
+    } else if kind.is_block_device() {
+        EntryType::Block
+    } else {
+        EntryType::Fifo
+    });
+    if !kind.is_fifo() {
+        header.set_device_major(rustix::fs::major(metadata.rdev() as _))?;
+        header.set_device_minor(rustix::fs::minor(metadata.rdev() as _))?;
+    }
+    Ok(())
+}
+
 /// Key and value of a PAX record.
 type Record = (String, Vec<u8>);
 
-/// Returns the name for a header, and a PAX record with the full name if it differs. Headers cannot have
-/// names such as `/a` and `./a`, because the `tar` crate rejects or shortens them.
+/// Returns the name to put into the header, and a PAX record with the real name if the header cannot hold it.
+/// That is the case for names such as `/a` and `./a`, which the `tar` crate rejects or shortens. The name `.`
+/// needs no record.
 fn encode_header_name(name: &Path) -> (&Path, Option<Record>) {
     let is_current_directory = name.starts_with(".") && name.components().count() == 1;
     if is_current_directory || !(name.starts_with("/") || name.starts_with(".")) {
         return (name, None);
     }
-    // Readers ignore the name in the header if there is a record.
+    // Readers ignore the name in the header if there is a record, so any valid name will do.
     (Path::new("file"), Some(("path".to_owned(), name.as_os_str().as_bytes().to_vec())))
 }
 
@@ -239,9 +250,9 @@ pub(crate) fn read_image_attributes(path: &Path) -> io::Result<Vec<(String, Vec<
     read_attributes(path, is_image_attribute)
 }
 
-/// Returns the extended attributes that belong to an image and all `user.` and `trusted.` attributes, sorted.
-/// Exact copies of volumes also keep overlayfs's own attributes, because no layer is created from them.
-/// Symbolic links are followed.
+/// Returns the attributes of `read_image_attributes`, and also all `user.` and `trusted.` attributes, sorted.
+/// These include overlayfs's own attributes. Exact copies, such as those of volumes, can keep them, because
+/// no layer is created from such a copy. Symbolic links are followed.
 pub(crate) fn read_all_attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     read_attributes(path, |name| {
         is_image_attribute(name) || name.starts_with(b"user.") || name.starts_with(b"trusted.")

@@ -8,10 +8,11 @@ use crate::storage::content::ContentStore;
 /// Maximum number of entries that are tried, in case a registry nests indexes without end.
 const MAX_ENTRIES: usize = 32;
 
-/// Search for the image of one platform. The caller reads the entries and adds the indexes among them.
+/// Depth-first search for the image of one platform. It does no I/O. The caller takes an entry from
+/// `next_entry` and reads its document. If that is another index, the caller passes it to `add_index`.
 pub(crate) struct ImageSearch<'a> {
     platform: &'a Platform,
-    /// Entries that may match, best last.
+    /// Stack of the entries that may match. The best one is on top.
     entries: Vec<Descriptor>,
     /// Platforms in all indexes so far, for error messages.
     available: Vec<Platform>,
@@ -30,7 +31,7 @@ impl<'a> ImageSearch<'a> {
         self.entries.extend(index.matching_entries(self.platform).into_iter().rev().cloned());
     }
 
-    /// Returns the next entry to read.
+    /// Returns the next entry to read, or `None` if there is none or `MAX_ENTRIES` were returned.
     pub(crate) fn next_entry(&mut self) -> Option<Descriptor> {
         self.tried += 1;
         let entry = self.entries.pop();
@@ -46,8 +47,9 @@ impl<'a> ImageSearch<'a> {
 }
 
 /// Searches a content store for the image of one platform, starting with `top`: a manifest or an index.
-/// Returns the first result of `select`, which gets the documents with the best ones first. Documents that
-/// are missing or invalid are skipped.
+///
+/// `select` is called for `top`, and then for the matching entries of indexes, the best first. The first
+/// `Some` that it returns is the result. Documents that are missing or invalid are skipped.
 ///
 /// # Errors
 /// If `select` accepts no document. The error lists the platforms in the indexes.
