@@ -1,4 +1,5 @@
-//! Uploads blobs and manifests, and mounts blobs from other repositories.
+//! Uploads blobs and manifests to a registry. A blob that is in another repository of the same registry can
+//! be *mounted* instead: the registry links it, without any transfer.
 
 use std::path::PathBuf;
 
@@ -34,7 +35,7 @@ impl RegistryClient {
         credentials: Option<&Credentials>,
     ) -> Result<bool, RegistryError> {
         let mut spec = self.blob_request(Method::HEAD, name, digest).await;
-        // The token is cached, and the upload that may follow needs this access.
+        // Pull access would be enough here. Asking for push access caches the token that an upload will need.
         spec.access = Access::Push;
         match self.http.send(name, credentials, &spec).await {
             Ok(_) => Ok(true),
@@ -84,7 +85,7 @@ impl RegistryClient {
         chunk_size: Option<u64>,
         on_progress: ProgressCallback,
     ) -> Result<(), RegistryError> {
-        // A chunk that is not smaller than the blob is the same as no chunks.
+        // A chunk size of 0, or one that is not smaller than the blob, means that no chunks are used.
         let chunk_size = chunk_size.filter(|chunk_size| (1..source.size).contains(chunk_size));
         UploadSession { client: self, name, source, credentials, chunk_size, on_progress }.run().await
     }

@@ -1,4 +1,11 @@
-//! Uploads one blob. An interrupted upload continues with the bytes that the registry has not received.
+//! Uploads one blob to a registry, with the requests of the OCI distribution protocol:
+//!
+//! 1. POST starts the upload. Each response names the *location*, the URL for the next request.
+//! 2. PATCH sends a part of the blob. An upload without chunks normally needs none.
+//! 3. PUT finishes the upload with the blob's digest. For an upload without chunks, it carries the whole
+//!    blob.
+//!
+//! After a failure, GET asks how many bytes the registry has received, and the upload continues from there.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -55,12 +62,20 @@ impl State {
     }
 }
 
+/// How an upload goes on after a transient failure.
+enum Recovery {
+    /// Ask the registry how many bytes it has, and send the rest.
+    Resume,
+    /// Cancel the upload, and start a new one.
+    Restart,
+}
+
 impl UploadSession<'_> {
-    /// Uploads the blob. Only failures without progress between them count towards the maximum number of
-    /// attempts.
+    /// Uploads the blob. The count of failed attempts starts again whenever the registry has received more
+    /// bytes than ever before, so a large upload survives any number of interruptions.
     pub(super) async fn run(&self) -> Result<(), RegistryError> {
         let mut state = State::New;
-        let mut failed = 0;
+        let mut failed_attempts = 0;
         let mut highest_offset = 0;
         loop {
             match self.advance(&state).await {
@@ -70,21 +85,27 @@ impl UploadSession<'_> {
                         && *offset > highest_offset
                     {
                         highest_offset = *offset;
-                        failed = 0;
+                        failed_attempts = 0;
                     }
                     state = next;
                 }
                 Err(failure) => {
-                    failed += 1;
-                    let (failure, restart) = classify_failure(&state, failure);
-                    // An error means that the failure is permanent, or was the last allowed one.
-                    if let Some(error) = self.http().wait_before_retry(self.name, failed, failure).await {
+                    failed_attempts += 1;
+                    let (failure, recovery) = classify_failure(&state, failure);
+                    // This returns an error instead of waiting if the failure is permanent, or no attempt is
+                    // left.
+                    if let Some(error) =
+                        self.http().wait_before_retry(self.name, failed_attempts, failure).await
+                    {
                         self.cancel(&state).await;
                         return Err(error);
                     }
-                    state = match state.location() {
-                        Some(location) if !restart => State::Interrupted { location: location.clone() },
-                        _ => {
+                    state = match (recovery, state.location()) {
+                        (Recovery::Resume, Some(location)) => {
+                            State::Interrupted { location: location.clone() }
+                        }
+                        // Without a location, there is no upload to resume.
+                        (Recovery::Resume, None) | (Recovery::Restart, _) => {
                             self.cancel(&state).await;
                             State::New
                         }
@@ -100,6 +121,7 @@ impl UploadSession<'_> {
         match state {
             State::New => self.start().await,
             State::Interrupted { location } => self.find_offset(location).await,
+            // Without chunks, the finishing request carries the whole blob.
             State::Started { location, offset: 0 } if self.chunk_size.is_none() => {
                 self.finish(location, self.open_part(0, size)?).await
             }
@@ -108,6 +130,7 @@ impl UploadSession<'_> {
                 let end = self.chunk_size.map_or(size, |chunk_size| size.min(offset + chunk_size));
                 self.send_part(location, *offset, end).await
             }
+            // All bytes are sent, so the finishing request has an empty body.
             State::Started { location, .. } => self.finish(location, Content::Memory(Bytes::new())).await,
             State::Finished => Ok(State::Finished),
         }
@@ -148,21 +171,23 @@ impl UploadSession<'_> {
     async fn find_offset(&self, location: &Url) -> Result<State, Failure> {
         let response = match self.send(location, &push_request(Method::GET, location.to_string())).await {
             Ok(response) => response,
-            // Either the upload was finished and only the response was lost, or the registry cannot continue
-            // it, so it starts again.
+            // The registry no longer offers this upload. If the blob exists, the upload was finished and only
+            // the response was lost. Otherwise it has to start again.
             Err(Failure::Permanent(PermanentFailure::Status { .. })) => {
                 return Ok(if self.blob_exists().await? { State::Finished } else { State::New });
             }
             Err(failure) => return Err(failure),
         };
+        // The header `Range: 0-N` names the index of the last received byte.
         let range = response.headers().get(header::RANGE).and_then(|r| r.to_str().ok());
-        let last: Option<u64> = range.and_then(|r| r.rsplit_once('-')?.1.parse().ok());
-        match last {
-            Some(last) if (1..self.source.size).contains(&last) => {
-                let next = self.parse_location(&response).await.unwrap_or_else(|_| location.clone());
-                Ok(State::Started { location: next, offset: last + 1 })
+        let last_byte: Option<u64> = range.and_then(|r| r.rsplit_once('-')?.1.parse().ok());
+        match last_byte {
+            Some(last_byte) if (1..self.source.size).contains(&last_byte) => {
+                let next_location = self.parse_location(&response).await.unwrap_or_else(|_| location.clone());
+                Ok(State::Started { location: next_location, offset: last_byte + 1 })
             }
-            // "0-0" means either no data or one byte, so the upload starts again.
+            // The range is missing, impossible, or `0-0`, which can mean either no data or one byte. So the
+            // upload starts again.
             _ => {
                 self.cancel(&State::Interrupted { location: location.clone() }).await;
                 Ok(State::New)
@@ -208,9 +233,12 @@ impl UploadSession<'_> {
     }
 }
 
-/// Returns the failure, and whether the upload has to start again. Registries that cannot continue an upload
-/// reject its next part.
-fn classify_failure(state: &State, failure: Failure) -> (Failure, bool) {
+/// Decides how to go on after `failure` in this state, and returns the failure as the retry logic should see
+/// it.
+///
+/// An error status is normally permanent. In the middle of an upload, it is made transient, because
+/// registries that cannot continue an upload reject its next part, but may accept a new upload.
+fn classify_failure(state: &State, failure: Failure) -> (Failure, Recovery) {
     match (state, failure) {
         (
             State::Started { offset: 1.., .. },
@@ -219,10 +247,15 @@ fn classify_failure(state: &State, failure: Failure) -> (Failure, bool) {
             let status_code = status.as_u16();
             let detail = format_detail(&detail);
             let cause = format!("it rejected the next part of an upload with status {status_code}{detail}");
-            // With this status, the registry expects another offset, which it reports.
-            (Failure::Transient(cause), status != StatusCode::RANGE_NOT_SATISFIABLE)
+            // With status 416, the registry only expects another offset, and can be asked for it.
+            let recovery = if status == StatusCode::RANGE_NOT_SATISFIABLE {
+                Recovery::Resume
+            } else {
+                Recovery::Restart
+            };
+            (Failure::Transient(cause), recovery)
         }
-        (_, failure) => (failure, false),
+        (_, failure) => (failure, Recovery::Resume),
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! A *snapshot* is the writable root filesystem of a container or a build step. It is normally an overlay,
 //! whose upper directory contains exactly the changes. On a node without overlayfs it is a full copy of the
-//! image, from which no layer can be created. `Pins` protect new content from garbage collection.
+//! image, from which no layer can be created. `Pins` protect new content from garbage collection. A *chain
+//! ID* identifies an unpacked layer together with all layers below it.
 
 #[cfg(target_os = "linux")]
 mod changed_files;
@@ -63,8 +64,9 @@ fn check_depth(depth: usize) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns whether the owner or the mode of a file differs from that in the layers. `ids` translates the
-/// owner on the host to the container's IDs.
+/// Returns whether the owner or the mode of a container's `file` differs from that of the same file in the
+/// layers `below`. Layers store owners as the container sees them, so `ids` translates the owner of `file`
+/// first.
 fn owner_or_mode_differs(ids: &IdMaps, file: &Metadata, below: &Metadata) -> bool {
     file.mode() != below.mode() || ids.to_container((file.uid(), file.gid())) != (below.uid(), below.gid())
 }
@@ -132,9 +134,9 @@ impl From<FetchError> for LayerError {
 }
 
 impl Images {
-    /// Creates a layer from the changes in a snapshot and converts the snapshot to the unpacked layer. If
-    /// there are no changes, removes the snapshot and returns none. Times later than `latest_time` (in
-    /// seconds since 1970) are replaced by it.
+    /// Creates a layer from the changes in a snapshot. The snapshot's directory then becomes the unpacked
+    /// form of that layer, so the snapshot no longer exists. If there are no changes, removes the snapshot
+    /// and returns `None`. Times later than `latest_time` (in seconds since 1970) are replaced by it.
     pub async fn convert_to_layer(
         &self,
         key: &SnapshotKey,
@@ -182,6 +184,8 @@ impl Images {
             let lowers =
                 inner.require_snapshots()?.layer_paths(&snapshot.layers).map_err(ImagesError::from)?;
             let is_copy = is_copy(&snapshot.rootfs);
+            // A full copy has no separate directory with the changes, so the whole root filesystem is
+            // compared.
             let upper = if is_copy { &snapshot.rootfs } else { &snapshot.upper };
             let comparison = changes::Comparison { is_copy, ids: &view.ids, excluded: &view.mounts };
             Ok(comparison.list_changes(upper, &lowers).context("compare", upper)?)
@@ -248,7 +252,8 @@ fn create_layer(
     }
     let lowers = inner.require_snapshots()?.layer_paths(&snapshot.layers).map_err(ImagesError::from)?;
     let mut layer = create_layer_writer(inner)?;
-    if !diff::archive(&snapshot.upper, &lowers, latest_time, view, &mut layer)? {
+    let has_changes = diff::archive(&snapshot.upper, &lowers, latest_time, view, &mut layer)?;
+    if !has_changes {
         return Ok(None);
     }
     store_layer(layer, &snapshot.layers, |digests| pins.add(digests)).map(Some)

@@ -1,6 +1,9 @@
-//! Copies a directory tree with owners, modes, times, extended attributes and hard links. Other processes may
-//! change the target at the same time, so no link in it is followed, and no existing file is opened for
-//! writing.
+//! Copies a directory tree with owners, modes, times, extended attributes and hard links. It is used to fill
+//! an empty volume with an image's files (`fill.rs`).
+//!
+//! Other processes may change the target at the same time, so no link in it is followed, and no existing file
+//! is opened for writing. The target can be on a file system that refuses some attributes, such as NFS. These
+//! are then left out, see `is_accepted`.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -24,11 +27,18 @@ use crate::formats::archive::writer::read_image_attributes;
 /// Copies the content of `source` to the empty directory `target`. Devices, pipes and sockets are left out.
 /// `ids` maps the owners of the source to the owners of the copies.
 pub(super) fn copy_content(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
-    let mut copier =
-        Copier { target, ids, links: HashMap::new(), directories: Vec::new(), failure: io::ErrorKind::Other };
+    let mut copier = Copier {
+        target,
+        ids,
+        links: HashMap::new(),
+        directories: Vec::new(),
+        error_kind: io::ErrorKind::Other,
+    };
     walk(source.try_clone()?, Path::new("./"), MountedContent::Included, &mut copier)
-        .map_err(|error| io::Error::new(copier.failure, error))?;
-    // Directories come last. A new file would change their times, and inherit their access control lists.
+        .map_err(|error| io::Error::new(copier.error_kind, error))?;
+    // The attributes of directories are set last, children before their parents. Otherwise, creating a file
+    // would change its directory's time again, and the file would inherit the directory's access control
+    // list.
     for (path, attributes) in copier.directories.iter().rev() {
         attributes.set_on_copy(&File::from(open_directory(target, path, OFlags::RDONLY)?))?;
     }
@@ -45,9 +55,11 @@ struct Copier<'a> {
     ids: &'a IdMaps,
     /// First path of each file with several hard links, by device and inode.
     links: HashMap<(u64, u64), PathBuf>,
+    /// Created directories, whose attributes are not set yet.
     directories: Vec<(PathBuf, Attributes)>,
-    /// Kind of the error if the disk was full. The error of the walk has only its text.
-    failure: io::ErrorKind,
+    /// Kind for the error that `copy_content` returns. `walk` keeps only the text of an error, so a full disk
+    /// is recorded here, where callers can still recognize it.
+    error_kind: io::ErrorKind,
 }
 
 impl Copier<'_> {
@@ -62,8 +74,9 @@ impl Copier<'_> {
         let metadata = file.metadata();
         let inode = (metadata.dev(), metadata.ino());
         if let Some(first) = self.links.get(&inode) {
+            // Another name of this file was copied already, so this one becomes a hard link to that copy. If
+            // the file system refuses hard links, the file is copied again below.
             let (first_parent, first_name) = self.open_parent(first)?;
-            // A file system without hard links gets another copy.
             if is_accepted(linkat(first_parent, first_name, &parent, name, AtFlags::empty()))? {
                 return Ok(());
             }
@@ -76,7 +89,7 @@ impl Copier<'_> {
         Attributes::read(file, self.ids)?.set_on_copy(&copy)
     }
 
-    fn copy_link(&self, link: &FileHandle, path: &Path) -> io::Result<()> {
+    fn copy_symlink(&self, link: &FileHandle, path: &Path) -> io::Result<()> {
         let (parent, name) = self.open_parent(path)?;
         if is_accepted(symlinkat(link.read_link()?, &parent, name))? {
             let (user, group) = find_owner(link.metadata(), self.ids);
@@ -88,12 +101,13 @@ impl Copier<'_> {
 
     fn copy(&mut self, file: &FileHandle, path: &Path) -> io::Result<()> {
         let kind = file.metadata().file_type();
+        // The top directory has the path `./`. It is the target itself, which exists already.
+        let is_top_directory = path.file_name().is_none();
         if kind.is_file() {
             self.copy_file(file, path)?;
         } else if kind.is_symlink() {
-            self.copy_link(file, path)?;
-        // The top directory has no file name. It exists already.
-        } else if kind.is_dir() && path.file_name().is_some() {
+            self.copy_symlink(file, path)?;
+        } else if kind.is_dir() && !is_top_directory {
             let (parent, name) = self.open_parent(path)?;
             mkdirat(parent, name, Mode::from_raw_mode(0o700))?;
             self.directories.push((path.to_owned(), Attributes::read(file, self.ids)?));
@@ -106,7 +120,7 @@ impl FileSink for Copier<'_> {
     fn add(&mut self, file: &FileHandle, path: &Path) -> io::Result<()> {
         self.copy(file, path).inspect_err(|error| {
             if crate::filesystem::fs_error::is_disk_full(error) {
-                self.failure = error.kind();
+                self.error_kind = error.kind();
             }
         })
     }
@@ -144,8 +158,8 @@ impl Attributes {
         })
     }
 
-    /// Sets the owner, the mode and the extended attributes. Returns false, and changes nothing, if the file
-    /// system refuses the owner: the mode is meant for that owner.
+    /// Sets the owner, the mode and the extended attributes. If the file system refuses the owner, returns
+    /// false and changes nothing, because the mode could give another owner the wrong permissions.
     pub(super) fn set_access(&self, file: &File) -> io::Result<bool> {
         // The owner is set first, because changing the owner clears set-user-ID bits and capabilities.
         if !is_accepted(fchown(file, Some(self.owner.0), Some(self.owner.1)))? {
@@ -171,10 +185,12 @@ impl Attributes {
         is_accepted(futimens(file, &self.times)).map(drop)
     }
 
+    /// Sets all attributes on a new copy. If the owner is refused, the copy gets a safe variant of the mode.
     fn set_on_copy(&self, copy: &File) -> io::Result<()> {
         if !self.set_access(copy)? {
-            // Programs must not run as the wrong owner, and this process must still be able to move a
-            // directory.
+            // The copy keeps the owner that it was created with. A file loses its set-ID and sticky bits, so
+            // that it cannot run as that owner. A directory gets full access for that owner, so that this
+            // process can still move it.
             let mode = if self.is_directory { self.mode | 0o700 } else { self.mode & 0o777 };
             is_accepted(fchmod(copy, Mode::from_raw_mode(mode)))?;
         }
@@ -182,8 +198,9 @@ impl Attributes {
     }
 }
 
-/// Returns false if the file system does not support or permit an operation. For example, NFS with
-/// `root_squash` refuses owners, and many file systems have no extended attributes.
+/// Returns true if an operation has succeeded, and false if the file system does not support or permit it.
+/// For example, NFS with `root_squash` refuses owners, and many file systems have no extended attributes.
+/// Other errors are returned, so `is_accepted(..)?;` ignores only such refusals.
 pub(super) fn is_accepted(result: Result<(), Errno>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),
@@ -204,24 +221,26 @@ fn find_times(metadata: &Metadata) -> Timestamps {
     }
 }
 
-/// Maps the IDs in an extended attribute to the IDs of the container. IDs outside of its range stay as they
-/// are.
+/// Translates the user and group IDs inside the value of an extended attribute, like the owner of a file. IDs
+/// that `ids` does not map stay as they are.
 fn map_embedded_ids(name: &str, value: &mut [u8], ids: &IdMaps) {
-    // Offset of the first ID in the value, and the distance between IDs.
-    let (first, step) = match name {
-        // Capabilities of a user namespace have the ID of its root user after 20 bytes.
+    // Each ID has 4 bytes, in little-endian order.
+    let (first_id_offset, id_distance) = match name {
+        // File capabilities for a user namespace have 20 bytes, and then the ID of its root user.
         "security.capability" => (20, 4),
-        // A list has a header of 4 bytes. Each entry has a type and permissions in 4 bytes, and then an ID.
+        // An access control list has a header of 4 bytes, and then entries of 8 bytes: type and permissions
+        // in 4 bytes, and an ID.
         "system.posix_acl_access" | "system.posix_acl_default" => (8, 8),
         _ => return,
     };
-    for part in value.get_mut(first..).unwrap_or_default().chunks_mut(step) {
+    for part in value.get_mut(first_id_offset..).unwrap_or_default().chunks_mut(id_distance) {
         let Some(bytes) = part.first_chunk_mut::<4>() else { continue };
         let id = u32::from_le_bytes(*bytes);
-        let mapped = ids.to_container((id, id));
-        // An unmapped ID does not survive the round trip.
-        if ids.to_host(mapped) == Some((id, id)) {
-            *bytes = mapped.0.to_le_bytes();
+        // `ids` translates pairs of a user and a group, so the ID is passed as both.
+        let (mapped_user, mapped_group) = ids.to_container((id, id));
+        // An unmapped ID becomes `nobody`. Translating back detects that case, and the ID is then kept.
+        if ids.to_host((mapped_user, mapped_group)) == Some((id, id)) {
+            *bytes = mapped_user.to_le_bytes();
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Fills an empty directory, such as a volume, with a copy of another directory. The directory may be in use,
-//! and other machines may fill it at the same time through a file server. Not every server has locks, so only
-//! renames decide:
+//! and other machines may fill it at the same time through a file server. Not every server has locks, so the
+//! processes coordinate only through atomic renames:
 //!
-//! 1. Each process copies the files to a hidden directory of its own in the target.
+//! 1. Each process copies the files to a hidden directory of its own in the target: an *incomplete copy*.
 //! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another
 //!    process was faster.
-//! 3. Each process that finds [`COMPLETE`] moves its entries up, without replacing any. So the next process
-//!    finishes the work of one that has crashed.
+//! 3. Each process that finds [`COMPLETE`] moves its entries up into the target, without replacing any. So
+//!    the next process finishes the work of one that has crashed.
 //! 4. Once the target has content, incomplete copies are deleted.
+//!
+//! The helper `is_accepted` returns false, instead of an error, if the file system does not support or permit
+//! an operation.
 
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -50,38 +53,48 @@ pub fn fill_if_empty(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Re
     fill(source, target, ids)
 }
 
+/// Handles the three cases: the target has content, the source is empty, or there are files to copy.
 fn fill(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
     if !is_empty(target)? {
+        // Nothing is copied, but another process may have stopped before steps 3 and 4.
         move_complete_copy(target)?;
         delete_incomplete_copies(target);
         return Ok(());
     }
     let attributes = Attributes::read(source, ids)?;
     if source.list_names()?.is_empty() {
-        // The agent treats any change of a new volume as a write by a user. So the start of a second
-        // container must not set the same attributes again.
-        if attributes.are_set_on(target)? {
-            return Ok(());
-        }
-        attributes.set_access(target)?;
-        return attributes.set_times(target);
+        return copy_attributes_only(&attributes, target);
     }
-    let copy_result = match create_complete_copy(source, target, &attributes, ids) {
-        Ok(()) => Ok(()),
-        // A faster process has filled the target and deleted this copy, which has caused the error.
-        Err(_) if matches!(is_empty(target), Ok(false)) => Ok(()),
+    let move_result = match create_complete_copy(source, target, &attributes, ids) {
+        Ok(()) => move_complete_copy(target),
+        // The target has content now, so a faster process has filled it. That process has deleted this copy,
+        // which has caused the error.
+        Err(_) if matches!(is_empty(target), Ok(false)) => move_complete_copy(target),
         Err(error) => Err(error),
     };
-    let filled = copy_result.and_then(|()| move_complete_copy(target));
-    // After an error, this frees the space for the next attempt.
+    // This also runs after an error, to free the space for the next attempt.
     delete_incomplete_copies(target);
-    if filled? {
+    let has_moved_entries = move_result?;
+    if has_moved_entries {
+        // Moving and deleting entries changes the target's times, so they are set last.
         attributes.set_times(target)?;
     }
     Ok(())
 }
 
-/// Copies the source to [`COMPLETE`], unless the target is read-only or gets content meanwhile.
+/// Gives the target the attributes of an empty source directory.
+fn copy_attributes_only(attributes: &Attributes, target: &File) -> io::Result<()> {
+    // The target stays empty, so this runs again for every container that starts. The agent treats any change
+    // of a new volume as a write by a user, so attributes that are already right must not be set again.
+    if attributes.are_set_on(target)? {
+        return Ok(());
+    }
+    attributes.set_access(target)?;
+    attributes.set_times(target)
+}
+
+/// Performs steps 1 and 2: copies the source to [`COMPLETE`], and gives the target the source's owner and
+/// mode. Also succeeds, without creating [`COMPLETE`], if the target is read-only or gets content meanwhile.
 fn create_complete_copy(
     source: &FileHandle,
     target: &File,
@@ -106,20 +119,23 @@ fn create_complete_copy(
     Ok(())
 }
 
-/// Moves the entries of [`COMPLETE`] to the target. Returns whether there was such a copy.
+/// Performs step 3: moves the entries of [`COMPLETE`] to the target. Returns true if this call has finished
+/// that work, and false if there is no such copy or another process has to finish it.
 fn move_complete_copy(target: &File) -> io::Result<bool> {
     let copy = match open_directory(target, Path::new(COMPLETE), OFlags::RDONLY) {
+        // There is no such directory that this process can use. NFS reports a deleted one as `STALE`.
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::STALE | Errno::ACCESS) => return Ok(false),
         opened => opened?,
     };
     let moved = list_names(&copy, usize::MAX)
         .and_then(|names| names.iter().try_for_each(|name| move_entry(&copy, name, target)));
     match moved {
-        // Another process has finished the work, or has to finish it because this one cannot write.
+        // Either another process has finished the work and deleted the copy, or this process cannot write
+        // (`ROFS`) and leaves the work to another one.
         Err(Errno::NOENT | Errno::STALE | Errno::ROFS) => return Ok(false),
         moved => moved?,
     }
-    // The entries that are left have names that exist in the target.
+    // Any entries that are still in the copy have names that exist in the target, so they are not needed.
     delete_copy(target, COMPLETE);
     // Some file systems cannot sync directories.
     is_accepted(rustix::fs::fsync(target))?;
@@ -134,17 +150,19 @@ fn move_entry(copy: &OwnedFd, name: &CStr, target: &File) -> Result<(), Errno> {
         moved => moved,
     };
     match moved {
-        // With `NOENT`, another process has moved the entry.
+        // The target has such an entry already, or another process has moved it (`NOENT`).
         Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOENT) => Ok(()),
         moved => moved,
     }
 }
 
+/// Imitates a rename with `NOREPLACE` on a file system that does not support this flag.
 fn move_entry_without_flag(copy: &OwnedFd, name: &CStr, target: &File) -> Result<(), Errno> {
-    // A new link never replaces a file. The old one is deleted with the copy.
+    // Creating a hard link never replaces a file. The entry's old name is deleted later, with the copy.
     match linkat(copy, name, target, name, AtFlags::empty()) {
-        // The entry is a directory, which can replace at most an empty one, or the file system has no hard
-        // links.
+        // No link is possible: the entry is a directory, or the file system has no hard links. So the entry
+        // is renamed if the name is free. That is not atomic, but a directory can at worst replace an empty
+        // one.
         Err(Errno::PERM | Errno::OPNOTSUPP) => match statat(target, name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => renameat(copy, name, target, name),
             existing => existing.map(drop),
@@ -153,7 +171,7 @@ fn move_entry_without_flag(copy: &OwnedFd, name: &CStr, target: &File) -> Result
     }
 }
 
-/// Returns whether the target contains at most incomplete copies, and the empty directory of a new disk.
+/// Returns whether the target counts as empty. It may contain incomplete copies, and an empty `lost+found`.
 fn is_empty(target: &File) -> io::Result<bool> {
     let names = list_names(target, MAX_LISTED)?;
     let has_no_files = |name: &str| {
@@ -165,6 +183,7 @@ fn is_empty(target: &File) -> io::Result<bool> {
     Ok(names.len() < MAX_LISTED && names.iter().all(|name| name.to_str().is_ok_and(is_ignored)))
 }
 
+/// Returns at most `limit` names in a directory, without `.` and `..`.
 fn list_names(directory: impl std::os::fd::AsFd, limit: usize) -> Result<Vec<CString>, Errno> {
     Dir::read_from(directory)?
         .map(|entry| entry.map(|entry| entry.file_name().to_owned()))
@@ -182,6 +201,7 @@ fn is_incomplete_name(name: &str) -> bool {
     digits.is_some_and(|digits| digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// Performs step 4. It gives up after `MAX_DELETE_ATTEMPTS`, and leaves the rest to a later call.
 fn delete_incomplete_copies(target: &File) {
     for _ in 0..MAX_DELETE_ATTEMPTS {
         let names = list_names(target, MAX_LISTED).unwrap_or_default();
@@ -199,7 +219,8 @@ fn delete_incomplete_copies(target: &File) {
 /// Deletes a copy. If that fails, for example because its process still writes to it, a later call deletes
 /// it.
 fn delete_copy(target: &File, name: &str) {
-    // With another name, a partly deleted copy can never become the complete one.
+    // The copy is renamed first. Its owner then no longer finds it, and so cannot rename a partly deleted
+    // copy to `COMPLETE`.
     let new_name = create_incomplete_name();
     if renameat(target, name, target, &new_name).is_ok()
         && let Err(error) =
@@ -211,6 +232,7 @@ fn delete_copy(target: &File, name: &str) {
 
 /// Directories that this process is filling, by device and inode.
 static FILLING: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
+/// Notified whenever a directory is removed from `FILLING`.
 static FILLED: Condvar = Condvar::new();
 
 /// Permission of one thread to fill a directory. Without it, replicas that start together would each need

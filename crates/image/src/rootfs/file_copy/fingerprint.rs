@@ -22,8 +22,8 @@ const BLOCK_SIZE: usize = 4096;
 const BUFFER_SIZE: usize = 64 * BLOCK_SIZE;
 
 /// Returns the SHA-256 digest of everything in `start`: names, types, owners, modes, times in seconds, links,
-/// devices, attributes and data. Times of directories are omitted, because `unpack` does not restore all of
-/// them.
+/// devices, attributes and data. Times of directories are omitted, because `unpack.rs`, which creates the
+/// copy, does not restore all of them.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -51,19 +51,43 @@ impl TreeHasher {
         self.hash.update(number.to_le_bytes());
     }
 
-    fn add_data(&mut self, file: &File, segment: Segment) -> io::Result<()> {
-        let end = segment.offset + segment.length;
+    /// Hashes the size and the data of a regular file. Holes are not read.
+    fn add_content(&mut self, handle: &FileHandle) -> io::Result<()> {
+        let metadata = handle.metadata();
+        self.add_number(metadata.len());
+        // A segment is a range of the file that contains data. A file without holes has a single one.
+        let whole_file = || vec![Segment { offset: 0, length: metadata.len() }];
+        let segments = find_data_segments(&handle.path(), metadata)?.unwrap_or_else(whole_file);
+        let file = File::open(handle.path())?;
+        let mut hashed_until = 0;
+        for segment in segments {
+            // Whole blocks are hashed, so the last block of the previous segment may have covered the start
+            // of this one.
+            let end = segment.offset + segment.length;
+            let start = segment.offset.max(hashed_until).min(end);
+            self.add_blocks(&file, start, end)?;
+            hashed_until = end.next_multiple_of(BLOCK_SIZE as u64);
+        }
+        Ok(())
+    }
+
+    /// Hashes the blocks of a file, from the one that contains `start` to the last one that begins before
+    /// `end`. Each block is hashed with its offset. Blocks of zeros are skipped.
+    fn add_blocks(&mut self, file: &File, start: u64, end: u64) -> io::Result<()> {
         // Blocks start at multiples of their size, regardless of where data begins.
-        let mut position = segment.offset - segment.offset % BLOCK_SIZE as u64;
+        let mut position = start - start % BLOCK_SIZE as u64;
         while position < end {
+            // The buffer is taken out of `self`, so that methods of `self` can be called while it is
+            // borrowed.
             let mut buffer = std::mem::take(&mut self.buffer);
             let count = fill(file, &mut buffer, position)?;
             for (block, offset) in buffer[..count].chunks(BLOCK_SIZE).zip((position..).step_by(BLOCK_SIZE)) {
-                if offset < end && block.iter().any(|byte| *byte != 0) {
+                // The buffer can reach beyond `end`. A block is hashed without its trailing zeros.
+                if offset < end
+                    && let Some(last_nonzero) = block.iter().rposition(|byte| *byte != 0)
+                {
                     self.add_number(offset);
-                    // Trailing zeros may lie after the end of the file.
-                    let length = block.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-                    self.add_bytes(&block[..length]);
+                    self.add_bytes(&block[..=last_nonzero]);
                 }
             }
             self.buffer = buffer;
@@ -113,31 +137,20 @@ impl FileSink for TreeHasher {
             self.add_number(metadata.rdev());
         }
         if kind.is_file() && metadata.nlink() > 1 {
-            let key = (metadata.dev(), metadata.ino());
-            if let Some(first) = self.links.get(&key).cloned() {
-                self.add_bytes(first.as_os_str().as_bytes());
+            let inode = (metadata.dev(), metadata.ino());
+            // A further hard link to a file is hashed as the first name of that file.
+            if let Some(first_name) = self.links.get(&inode).cloned() {
+                self.add_bytes(first_name.as_os_str().as_bytes());
                 return Ok(());
             }
-            self.links.insert(key, name.to_owned());
+            self.links.insert(inode, name.to_owned());
         }
-        for (name, value) in file.read_attributes()? {
-            self.add_bytes(name.as_bytes());
+        for (attribute, value) in file.read_attributes()? {
+            self.add_bytes(attribute.as_bytes());
             self.add_bytes(&value);
         }
         if kind.is_file() {
-            self.add_number(metadata.len());
-            let whole_file = || vec![Segment { offset: 0, length: metadata.len() }];
-            let segments = find_data_segments(&file.path(), metadata)?.unwrap_or_else(whole_file);
-            let file = File::open(file.path())?;
-            let mut hashed_until = 0;
-            for mut segment in segments {
-                // A block that two segments share was hashed with the first one.
-                let end = segment.offset + segment.length;
-                segment.offset = segment.offset.max(hashed_until).min(end);
-                segment.length = end - segment.offset;
-                self.add_data(&file, segment)?;
-                hashed_until = end.next_multiple_of(BLOCK_SIZE as u64);
-            }
+            self.add_content(file)?;
         }
         Ok(())
     }

@@ -67,8 +67,8 @@ impl FileHandle {
         &self.metadata
     }
 
-    /// Returns a path that refers to this file as long as the handle exists. The path cannot be used for
-    /// symbolic links.
+    /// Returns a path that refers to this file as long as the handle exists. The target of a symbolic link
+    /// cannot be read through this path; use [`FileHandle::read_link`].
     #[must_use]
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.fd.as_raw_fd()))
@@ -88,16 +88,18 @@ impl FileHandle {
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
 
-    /// Returns the extended attributes that the copy of a volume has, also the attributes of a symbolic link.
+    /// Returns the extended attributes that programs have stored on the file, without the labels of this
+    /// node's security modules. A copy of a volume must have these. It also works for a symbolic link.
     ///
     /// # Errors
     /// If they cannot be read.
     pub fn read_stored_attributes(&self) -> io::Result<Vec<(std::ffi::OsString, Vec<u8>)>> {
-        // The path of a link's descriptor leads to the link itself, and no further.
+        // For a symbolic link, `/proc/self/fd/N` resolves to the link itself, and not to its target.
         read_stored_attributes(&self.path())
     }
 
-    /// Returns the extended attributes that an exact archive has. The file must not be a symbolic link.
+    /// Returns the extended attributes that `pack_exactly` writes to an archive. The file must not be a
+    /// symbolic link.
     pub(crate) fn read_attributes(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
         read_all_attributes(&self.path())
     }

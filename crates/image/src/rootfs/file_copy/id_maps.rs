@@ -33,8 +33,9 @@ impl IdMaps {
         IdMaps { users: range.clone(), groups: range }
     }
 
-    /// Reads the mapping of a running container's process, relative to the user namespace of this process. It
-    /// is never empty, because the OCI runtime writes it before it starts the program.
+    /// Reads the mapping of a running container's process, relative to the user namespace of this process.
+    /// The result always has ranges, because the OCI runtime writes the mapping before it starts the
+    /// container's program.
     pub(super) fn of_process(pid: i32) -> io::Result<Self> {
         let read =
             |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).map(|text| parse_ranges(&text));
@@ -68,7 +69,8 @@ impl IdMaps {
     }
 }
 
-/// Parses the content of `/proc/PID/uid_map` or `gid_map`.
+/// Parses the content of `/proc/PID/uid_map` or `gid_map`. Each line has three numbers: the first ID in the
+/// container, the first ID on the host, and the count.
 fn parse_ranges(text: &str) -> Vec<IdRange> {
     let range = |line: &str| {
         let mut numbers = line.split_whitespace().map(str::parse::<u32>);

@@ -31,7 +31,8 @@ impl FileSink for TreeSize {
         let metadata = file.metadata();
         self.files += 1;
         if metadata.is_file() {
-            // These blocks have 512 bytes on every file system.
+            // A file with holes occupies less than its length. `blocks` counts units of 512 bytes on every
+            // file system.
             self.bytes += metadata.len().min(metadata.blocks().saturating_mul(512));
         }
         Ok(())

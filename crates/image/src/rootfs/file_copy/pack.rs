@@ -1,4 +1,6 @@
-//! Packs files into an archive, while other processes may change them.
+//! Walks a directory tree while other processes may change it, and packs its files into a tar archive. The
+//! walk opens each file relative to its open directory, and follows no links. Other modules use it too,
+//! through `FileSink`.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -15,9 +17,9 @@ const MAX_DEPTH: usize = 512;
 /// Treatment of file systems that are mounted below the packed directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MountedContent {
-    /// Their files are packed, except for virtual file systems.
+    /// Their files are packed, except for those of virtual file systems such as proc.
     Included,
-    /// Only the mount point is packed.
+    /// Only the mount point is packed, as an empty directory or an empty file.
     Skipped,
 }
 
@@ -120,8 +122,11 @@ pub(super) fn walk(
             start.mount_id().map_err(|e| CopyError::file(name.as_os_str().as_bytes(), io::Error::from(e)))?,
         ),
     };
+    // Stack of the directories from `start` down to the one that is being visited.
     let mut directories: Vec<OpenDirectory> = Vec::new();
-    directories.extend(add_file(sink, start, name.to_owned(), own_mount)?);
+    if let Some(top) = add_file(sink, start, name.to_owned(), own_mount)? {
+        directories.push(top);
+    }
     while let Some(current) = directories.last_mut() {
         let Some(file_name) = current.remaining.next() else {
             directories.pop();
@@ -129,7 +134,7 @@ pub(super) fn walk(
         };
         // Below `./`, an entry is named `a`, and below `.` it is named `./a`. The texts are compared, because
         // `Path` treats `./` and `.` as equal.
-        let name = if current.name.as_os_str() == "./" {
+        let child_name = if current.name.as_os_str() == "./" {
             PathBuf::from(&file_name)
         } else {
             current.name.join(&file_name)
@@ -138,9 +143,9 @@ pub(super) fn walk(
             Ok(child) => child,
             // The file was removed in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(CopyError::file(name.as_os_str().as_bytes(), error)),
+            Err(error) => return Err(CopyError::file(child_name.as_os_str().as_bytes(), error)),
         };
-        let subdirectory = add_file(sink, child, name, own_mount)?;
+        let subdirectory = add_file(sink, child, child_name, own_mount)?;
         if let Some(subdirectory) = subdirectory {
             if directories.len() >= MAX_DEPTH {
                 let reason = format!("directories are nested more than {MAX_DEPTH} levels deep");
@@ -153,7 +158,14 @@ pub(super) fn walk(
 }
 
 /// Passes one file to `sink`. If the file is a directory whose entries must be visited, returns that
-/// directory. With `own_mount`, files in other mounts than the one with this ID are skipped.
+/// directory.
+///
+/// A file is *skipped* if it is in a virtual file system, or in another mount than `own_mount` (if given). A
+/// skipped file is always a mount point, because the walk does not enter skipped directories. The sink gets:
+///
+/// * for a skipped directory: the directory, without its entries
+/// * for a regular file in another mount: only its name, through `add_mount_point`
+/// * for any other skipped file: nothing
 fn add_file(
     sink: &mut impl FileSink,
     file: FileHandle,
@@ -167,10 +179,6 @@ fn add_file(
     };
     let is_other_mount = own_mount.is_some_and(|own_mount| file.mount_id() != Ok(own_mount));
     let is_skipped = file.is_virtual() || is_other_mount;
-    // The entries of skipped directories are not visited, so a skipped file is a mount point itself. With
-    // `MountedContent::Skipped`, the archive contains mount points, so an empty file takes the place of a
-    // regular one. Other files are left out: special files, and with `Included` files of virtual file
-    // systems.
     if is_skipped && !file.metadata().is_dir() {
         if is_other_mount && file.metadata().is_file() {
             sink.add_mount_point(&name).map_err(convert_error)?;

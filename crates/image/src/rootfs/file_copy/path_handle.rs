@@ -1,5 +1,6 @@
-//! Handle of one file on systems that cannot open a file without reading it. It holds only the path. That
-//! suffices for the client, which packs the files of its own user.
+//! Replacement for `handle.rs` on systems without `O_PATH`, such as macOS. This handle holds only a path, so
+//! it is not safe against concurrent changes. That suffices for the client, which packs the files of its own
+//! user.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 /// Maximum number of chunks in a pipe.
 const QUEUE_LENGTH: usize = 8;
 
-/// Creates a writer whose data is received in chunks of `size` bytes. It blocks, so it must not be used in
-/// async code.
+/// Creates a blocking writer, and a receiver for what it writes. Small writes are collected into chunks of up
+/// to `size` bytes. The writer must not be used in async code.
 #[must_use]
 pub fn chunk_writer(size: usize) -> (BufWriter<ChunkWriter>, mpsc::Receiver<Bytes>) {
     let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
@@ -56,7 +56,9 @@ impl Read for ChunkReader {
         while self.rest.is_empty() && !self.ended {
             match self.chunks.blocking_recv() {
                 Some(Some(bytes)) => self.rest = bytes,
+                // The end marker.
                 Some(None) => self.ended = true,
+                // The channel was closed without the end marker, so the data is incomplete.
                 None => {
                     return Err(io::Error::new(
                         io::ErrorKind::UnexpectedEof,

@@ -80,8 +80,11 @@ impl Root {
         self.follows_links
     }
 
+    /// Opens a path inside the root. Neither `..` nor a link can lead out of it.
     #[cfg(target_os = "linux")]
     pub(super) fn open(&self, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
+        // The path is made relative, because `BENEATH` refuses absolute ones: `/a` gives `a`, and `/` gives
+        // `.`.
         let path = match path.iter().position(|b| *b != b'/') {
             Some(start) => &path[start..],
             None => b".",
@@ -124,9 +127,11 @@ impl Root {
             let Some((directory, _)) = current.split() else { return Ok(current) };
             let target = file.read_link()?;
             let target = target.as_os_str().as_bytes();
-            let mut path = if target.starts_with(b"/") { Vec::new() } else { directory.to_vec() };
-            path.extend_from_slice(target);
-            current = CopyPath { path: CopyPath::new(&path).path, ..current };
+            // A relative target starts at the link's directory, which is empty or ends with a slash.
+            let mut resolved = if target.starts_with(b"/") { Vec::new() } else { directory.to_vec() };
+            resolved.extend_from_slice(target);
+            // Only the path is replaced. The other fields still say how the user has written it.
+            current = CopyPath { path: CopyPath::new(&resolved).path, ..current };
         }
         Err(Errno::LOOP.into())
     }

@@ -6,7 +6,8 @@ use thiserror::Error;
 /// Path given by a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyPath {
-    /// Path without `.`, `..` and redundant slashes. Absolute paths begin with a slash.
+    /// Normalized path, without `.` and redundant slashes. It has `..` only at the start of a relative path.
+    /// Absolute paths begin with a slash.
     pub path: Vec<u8>,
     /// The path ends with a slash: it means a directory, and a link to a directory is followed.
     pub has_trailing_slash: bool,
@@ -24,19 +25,25 @@ impl CopyPath {
         for part in text.split(|b| *b == b'/') {
             match part {
                 b"" | b"." => {}
-                b".." if parts.last().is_some_and(|last| *last != b"..") => drop(parts.pop()),
+                // `a/..` cancels out.
+                b".." if parts.last().is_some_and(|last| *last != b"..") => {
+                    parts.pop();
+                }
+                // `/..` is `/`. In a relative path, the next arm keeps a leading `..`.
                 b".." if absolute => {}
                 part => parts.push(part),
             }
         }
         let mut path = if absolute { b"/".to_vec() } else { Vec::new() };
         path.extend_from_slice(&parts.join(&b'/'));
-        let last = text.split(|b| *b == b'/').rfind(|part| !part.is_empty());
-        let contents = last == Some(b".") || parts.is_empty();
-        CopyPath { path, has_trailing_slash: text.ends_with(b"/"), contents_only: contents }
+        let last_part = text.split(|b| *b == b'/').rfind(|part| !part.is_empty());
+        // A path without any name, such as `/`, can also only mean the contents.
+        let contents_only = last_part == Some(b".") || parts.is_empty();
+        CopyPath { path, has_trailing_slash: text.ends_with(b"/"), contents_only }
     }
 
-    /// Returns the parent directory and the file name. Returns none for `/`, `.` and `..`.
+    /// Returns the parent directory, with its final slash, and the file name: `/a/b` gives `/a/` and `b`.
+    /// Returns `None` for `/`, `.` and `..`.
     #[must_use]
     pub fn split(&self) -> Option<(&[u8], &[u8])> {
         let name_start = self.path.iter().rposition(|b| *b == b'/').map_or(0, |slash| slash + 1);
@@ -70,9 +77,10 @@ pub enum TargetKind {
 /// Mapping from the names in an archive to paths below the target directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameMapping {
-    /// Replaces the first component.
+    /// Replaces the first component: with `new`, the name `old/a` becomes `new/a`.
     ReplaceFirst(Vec<u8>),
-    /// Adds a directory before the name. If the value is empty, the name stays unchanged.
+    /// Adds a directory before the name: with `new`, the name `a` becomes `new/a`. If the value is empty, the
+    /// name stays unchanged.
     AddPrefix(Vec<u8>),
 }
 
@@ -83,6 +91,7 @@ impl NameMapping {
             path.split(|b| *b == b'/').filter(|p| !matches!(*p, b"" | b".")).collect();
         match self {
             NameMapping::ReplaceFirst(name) => match parts.first_mut() {
+                // A leading `..` is kept, so that `unpack` still rejects the name.
                 Some(first) if *first != b".." => *first = name,
                 _ => {}
             },
@@ -107,11 +116,19 @@ pub enum TargetError {
     MissingDirectory,
 }
 
-/// Returns whether the source is copied into the target, rather than to `name` in the target's parent, and
-/// the mapping of names. `name` is the last component of the target path.
+/// Decides where the archive of `source` is unpacked. `name` is the last component of the target path, and
+/// `has_trailing_slash` says whether that path ends with a slash.
+///
+/// Returns whether to unpack into the target itself (true) or into its parent (false), and the mapping for
+/// the names in the archive. For a copy to `/dst`:
+///
+/// | source | `/dst` is a directory | `/dst` is missing or a file |
+/// |---|---|---|
+/// | `src` | becomes `/dst/src` | becomes `/dst` |
+/// | `src/.` | its entries go into `/dst` | its entries go into a new `/dst` |
 ///
 /// # Errors
-/// If the target cannot receive the source.
+/// If a directory would replace a file, or if the target path ends with a slash but will not be a directory.
 pub fn resolve_target(
     source: &CopySource,
     target: TargetKind,

@@ -29,9 +29,9 @@ use crate::rootfs::unpack::{join_name, split_name};
 const BUFFER_SIZE: usize = 128 * 1024;
 /// Maximum number of bytes after the end of an archive. Tools pad archives to their record size.
 const MAX_TRAILER: u64 = 64 << 20;
-/// Maximum total length of the directory names that are remembered to set their times, in bytes. Further
-/// directories keep the time at which they were written.
-const MAX_NAMES: usize = 64 << 20;
+/// Memory limit in bytes for the properties of directories that are set at the end. Beyond it, a directory
+/// keeps the time at which it was written, and its default ACL is set at once.
+const MAX_DEFERRED_BYTES: usize = 64 << 20;
 
 /// Owner and permissions of unpacked files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub enum Ownership {
     Root,
     /// This user and group of the root directory's user namespace.
     User(u32, u32),
-    /// Owners from the archive, as IDs of the root directory's user namespace. Only those extended attributes
-    /// are set that images can contain.
+    /// Owners from the archive, as IDs of the root directory's user namespace. Of the extended attributes,
+    /// only those that images can contain are set: user attributes, capabilities and ACLs.
     Archive,
     /// Like `Archive`, with all extended attributes. Fails if any of them cannot be set.
     Exact,
@@ -72,7 +72,7 @@ pub fn unpack(
         ownership,
         times: BTreeMap::new(),
         default_acls: Vec::new(),
-        names_length: 0,
+        deferred_bytes: 0,
         buffer: vec![0; BUFFER_SIZE],
     };
     while let Some(entry) = archive.next_entry()? {
@@ -93,11 +93,11 @@ struct Unpacker<'a> {
     ownership: Ownership,
     /// Times of directories. They are set at the end, because creating a file changes its directory's time.
     times: BTreeMap<Vec<u8>, Timespec>,
-    /// Default access control lists of directories. They are set at the end (see [`DEFAULT_ACL`]).
+    /// Path and default access control list of directories. They are set at the end (see [`DEFAULT_ACL`]).
     default_acls: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Memory that `times` and `default_acls` use, in bytes, which is limited to `MAX_NAMES`. With
+    /// Memory that `times` and `default_acls` use, in bytes, which is limited to `MAX_DEFERRED_BYTES`. With
     /// `Ownership::Exact`, ACLs are not counted, because none may be dropped.
-    names_length: usize,
+    deferred_bytes: usize,
     buffer: Vec<u8>,
 }
 
@@ -127,8 +127,9 @@ impl Unpacker<'_> {
     fn unpack_entry<R: Read>(&mut self, entry: &Entry, archive: &mut ArchiveReader<R>) -> CopyResult<()> {
         let name = self.mapping.apply(&entry.path);
         let invalid = |reason: &str| CopyError::file(&entry.path, reason);
+        // `split_name` rejects names with `..`, and separates the directory from the file name.
         let Some(parts) = split_name(&name).map_err(invalid)? else {
-            // The target directory already exists.
+            // The name is empty, so the entry stands for the target directory itself, which already exists.
             return if entry.kind == EntryKind::Directory {
                 Ok(())
             } else {
@@ -149,19 +150,22 @@ impl Unpacker<'_> {
         }
     }
 
-    /// Opens the directory at `path` in the root. Creates it and its parents if needed.
-    fn open_or_create_directory(&self, path: &[u8], entry: &[u8]) -> CopyResult<OwnedFd> {
+    /// Opens the directory at `path` in the root. Creates it and its parents if needed. `entry_name` is only
+    /// used in errors.
+    fn open_or_create_directory(&self, path: &[u8], entry_name: &[u8]) -> CopyResult<OwnedFd> {
         let convert_error = |error: Errno| match error {
-            Errno::NOTDIR => CopyError::file(entry, "the parent is not a directory"),
-            Errno::LOOP => CopyError::file(entry, "the parent is a symbolic link, which is not followed"),
-            Errno::XDEV => CopyError::file(entry, "the path is outside the root"),
-            error => CopyError::file(entry, io::Error::from(error)),
+            Errno::NOTDIR => CopyError::file(entry_name, "the parent is not a directory"),
+            Errno::LOOP => {
+                CopyError::file(entry_name, "the parent is a symbolic link, which is not followed")
+            }
+            Errno::XDEV => CopyError::file(entry_name, "the path is outside the root"),
+            error => CopyError::file(entry_name, io::Error::from(error)),
         };
-        let flags = PARENT_FLAGS;
-        // Go up until a directory exists. `path[..end]` is then the existing part of the path.
+        // Go up until a directory exists: `a/b/c`, `a/b`, `a`, and last the root. `path[..end]` is then the
+        // existing part of the path.
         let mut end = path.len();
         let mut directory = loop {
-            match self.root.open(&path[..end], flags) {
+            match self.root.open(&path[..end], PARENT_FLAGS) {
                 Ok(directory) => break directory,
                 Err(Errno::NOENT) if end > 0 => {
                     end = path[..end].iter().rposition(|b| *b == b'/').unwrap_or(0);
@@ -173,33 +177,51 @@ impl Unpacker<'_> {
         while end < path.len() {
             let start = if path[end] == b'/' { end + 1 } else { end };
             end = path[start..].iter().position(|b| *b == b'/').map_or(path.len(), |n| start + n);
-            if start == end {
+            let component = &path[start..end];
+            // A double or final slash gives an empty component.
+            if component.is_empty() {
                 continue;
             }
-            match mkdirat(&directory, &path[start..end], Mode::from_raw_mode(0o755)) {
-                Ok(()) => {
-                    if self.ownership != Ownership::Caller
-                        && let Some((uid, gid)) = self.root.id_maps().to_host((0, 0))
-                    {
-                        let uid = Some(Uid::from_raw(uid));
-                        let gid = Some(Gid::from_raw(gid));
-                        chownat(&directory, &path[start..end], uid, gid, AtFlags::SYMLINK_NOFOLLOW)
-                            .map_err(convert_error)?;
-                    }
-                }
-                Err(Errno::EXIST) => {}
-                Err(error) => return Err(convert_error(error)),
-            }
-            directory = self.root.open(&path[..end], flags).map_err(convert_error)?;
+            self.create_missing_parent(&directory, component).map_err(convert_error)?;
+            directory = self.root.open(&path[..end], PARENT_FLAGS).map_err(convert_error)?;
         }
         Ok(directory)
     }
 
+    /// Creates the directory `name` in `parent`, unless the name exists. The archive has no entry for it yet,
+    /// so it gets mode 0755. It belongs to the container's root user, or with `Ownership::Caller` to the
+    /// caller.
+    fn create_missing_parent(&self, parent: &OwnedFd, name: &[u8]) -> Result<(), Errno> {
+        match mkdirat(parent, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) => {}
+            Err(Errno::EXIST) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        if self.ownership != Ownership::Caller
+            && let Some((uid, gid)) = self.root.id_maps().to_host((0, 0))
+        {
+            chownat(
+                parent,
+                name,
+                Some(Uid::from_raw(uid)),
+                Some(Gid::from_raw(gid)),
+                AtFlags::SYMLINK_NOFOLLOW,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Unpacks a directory entry. The result depends on what has this name already:
+    ///
+    /// * nothing: the directory is created
+    /// * a directory: it is kept, with its content
+    /// * a link to a directory, if the root follows links: it is kept, and nothing is changed
+    /// * any other link: it is replaced by a directory
+    /// * any other file: an error
     fn create_directory(&mut self, target: &TargetFile<'_>) -> CopyResult<()> {
         let path = join_name(&target.directory, &target.file_name);
         let is_new = match stat_existing(target)? {
             Some(stat) if file_type(&stat) == FileType::Directory => false,
-            // The link leads to a directory in the root, so it is kept.
             Some(stat)
                 if file_type(&stat) == FileType::Symlink
                     && self.root.follows_links()
@@ -212,7 +234,6 @@ impl Unpacker<'_> {
                     target.error("a file with this name exists and cannot be replaced by a directory")
                 );
             }
-            // Nothing exists, or only a link that is not kept.
             _ => {
                 remove_existing(target)?;
                 mkdirat(&target.parent, &*target.file_name, Mode::from_raw_mode(0o700))
@@ -220,8 +241,8 @@ impl Unpacker<'_> {
                 true
             }
         };
-        // `wharf cp` keeps the attributes of existing directories, unless the user wants the attributes of
-        // the archive. `docker cp` changes them.
+        // `wharf cp` uses these two kinds of ownership, unless the user asks for the attributes of the
+        // archive. With them, an existing directory keeps its attributes. `docker cp` changes them.
         if !is_new && matches!(self.ownership, Ownership::Caller | Ownership::Root) {
             return Ok(());
         }
@@ -229,8 +250,8 @@ impl Unpacker<'_> {
         let directory = openat(&target.parent, &*target.file_name, flags, Mode::empty())
             .map_err(|e| target.system_error(e))?;
         self.set_attributes(target, &directory)?;
-        if self.names_length + path.len() <= MAX_NAMES {
-            self.names_length += path.len();
+        if self.deferred_bytes + path.len() <= MAX_DEFERRED_BYTES {
+            self.deferred_bytes += path.len();
             self.times.insert(path, build_timestamps(target.entry).last_modification);
         }
         Ok(())
@@ -259,15 +280,16 @@ impl Unpacker<'_> {
         }
         ftruncate(&file, 0).map_err(|e| target.system_error(e))?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        let mut end = 0;
+        let mut written_until = 0;
         let copied = archive.copy_data(&target.entry.segments, &mut buffer, |offset, bytes| {
-            end = offset + bytes.len() as u64;
+            written_until = offset + bytes.len() as u64;
             file.write_all_at(bytes, offset)
         });
         self.buffer = buffer;
+        // The outer error comes from reading the archive, and the inner one from writing the file.
         copied?.map_err(|e| target.system_error(e))?;
         // The file may end with a hole, for which the archive contains no data.
-        if end < target.entry.size {
+        if written_until < target.entry.size {
             ftruncate(&file, target.entry.size).map_err(|e| target.system_error(e))?;
         }
         let file = OwnedFd::from(file);
@@ -291,8 +313,10 @@ impl Unpacker<'_> {
     }
 
     fn create_hard_link(&self, target: &TargetFile<'_>) -> CopyResult<()> {
-        let source = self.mapping.apply(&target.entry.link);
-        let source = split_name(&source).map_err(|reason| target.error(reason))?;
+        // The name of the linked file is a name in the archive, so it is mapped and checked like the entry's
+        // own.
+        let source_name = self.mapping.apply(&target.entry.link);
+        let source = split_name(&source_name).map_err(|reason| target.error(reason))?;
         let source = source.ok_or_else(|| target.error("the link target is a directory"))?;
         let missing = || target.error("the link target is not in the archive");
         let directory = join_name(self.target_directory, &source.directory);
@@ -327,6 +351,8 @@ impl Unpacker<'_> {
         mknodat(&target.parent, &*target.file_name, kind, Mode::from_raw_mode(0o600), device)
             .map_err(|e| target.system_error(e))?;
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        // The container could replace the new file, for example by a link. So it is opened and checked, and
+        // its owner and mode are set through the descriptor.
         let created = openat(&target.parent, &*target.file_name, flags, Mode::empty())
             .map_err(|e| target.system_error(e))?;
         if file_type(&fstat(&created).map_err(|e| target.system_error(e))?) != kind {
@@ -374,39 +400,63 @@ impl Unpacker<'_> {
         fchmod(file, self.mode(target.entry)).map_err(|e| target.system_error(e))?;
         for (name, value) in &target.entry.xattrs {
             if self.ownership == Ownership::Exact {
-                if &**name == DEFAULT_ACL {
-                    self.default_acls.push((join_name(&target.directory, &target.file_name), value.clone()));
-                } else {
-                    fsetxattr(file, &**name, value, XattrFlags::empty())
-                        .map_err(|e| target.system_error(e))?;
-                }
-                continue;
-            }
-            let is_user_attribute = name.starts_with(b"user.");
-            // Capabilities and access control lists depend on the owner, so they are only set together with
-            // it.
-            let is_kept =
-                is_image_attribute(name) && (is_user_attribute || self.ownership == Ownership::Archive);
-            if !is_kept {
-                continue;
-            }
-            if &**name == DEFAULT_ACL {
-                let path = join_name(&target.directory, &target.file_name);
-                let length = path.len() + value.len();
-                // Above the memory limit, the list is set immediately, although later files then inherit it.
-                if self.names_length + length <= MAX_NAMES {
-                    self.names_length += length;
-                    self.default_acls.push((path, value.clone()));
-                    continue;
-                }
-            }
-            match fsetxattr(file, &**name, value, XattrFlags::empty()) {
-                // Some file systems do not support user attributes, so programs cannot rely on them.
-                Err(Errno::NOTSUP) if is_user_attribute => {}
-                set => set.map_err(|e| target.system_error(e))?,
+                self.set_exact_xattr(target, file, name, value)?;
+            } else {
+                self.set_xattr_if_allowed(target, file, name, value)?;
             }
         }
         Ok(())
+    }
+
+    /// Sets an extended attribute for `Ownership::Exact`, which keeps all of them. A default ACL is always
+    /// deferred.
+    fn set_exact_xattr(
+        &mut self,
+        target: &TargetFile<'_>,
+        file: &OwnedFd,
+        name: &[u8],
+        value: &[u8],
+    ) -> CopyResult<()> {
+        if name == DEFAULT_ACL {
+            self.default_acls.push((join_name(&target.directory, &target.file_name), value.to_vec()));
+            return Ok(());
+        }
+        fsetxattr(file, name, value, XattrFlags::empty()).map_err(|e| target.system_error(e))
+    }
+
+    /// Sets an extended attribute for the other kinds of ownership, if it is one that images can contain: a
+    /// user attribute, capabilities or an ACL.
+    fn set_xattr_if_allowed(
+        &mut self,
+        target: &TargetFile<'_>,
+        file: &OwnedFd,
+        name: &[u8],
+        value: &[u8],
+    ) -> CopyResult<()> {
+        let is_user_attribute = name.starts_with(b"user.");
+        // Capabilities and ACLs depend on the owner, so they are only set if the owner also comes from the
+        // archive.
+        let is_allowed =
+            is_image_attribute(name) && (is_user_attribute || self.ownership == Ownership::Archive);
+        if !is_allowed {
+            return Ok(());
+        }
+        if name == DEFAULT_ACL {
+            let path = join_name(&target.directory, &target.file_name);
+            let length = path.len() + value.len();
+            // Above the memory limit, the list is set immediately, although later files then inherit it.
+            if self.deferred_bytes + length <= MAX_DEFERRED_BYTES {
+                self.deferred_bytes += length;
+                self.default_acls.push((path, value.to_vec()));
+                return Ok(());
+            }
+        }
+        match fsetxattr(file, name, value, XattrFlags::empty()) {
+            // Some file systems do not support user attributes. Programs cannot rely on them, so that is no
+            // error.
+            Err(Errno::NOTSUP) if is_user_attribute => Ok(()),
+            result => result.map_err(|e| target.system_error(e)),
+        }
     }
 
     fn set_default_acls(&self) -> CopyResult<()> {

@@ -1,5 +1,8 @@
 //! Carries the changes of one root filesystem over to another root filesystem of the same image. Either can
 //! be an overlay or a plain copy, so this works on the files as containers see them.
+//!
+//! The changes are saved as two files: a list of paths to remove, and an archive. A changed file is in both,
+//! so that it can be replaced by a file of another type.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -34,6 +37,7 @@ pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -
         let name = path.as_os_str().as_bytes();
         let follow_link = false;
         let file = if *kind == ChangeKind::Deleted { None } else { Some(root.open_file(name, follow_link)?) };
+        // Deleted and changed files exist in the image, so they go on the list.
         if *kind != ChangeKind::Added {
             let is_directory = file.as_ref().is_some_and(|file| file.metadata().is_dir());
             removed.extend_from_slice(name);
@@ -60,16 +64,23 @@ pub fn load_changed_files(directory: &Path, rootfs: &Path) -> io::Result<()> {
     let root = Root::open_directory(rootfs)?;
     for entry in fs::read(directory.join(REMOVED))?.split(|byte| *byte == 0) {
         let path = Path::new(OsStr::from_bytes(entry));
+        // This skips the empty entry after the last NUL.
         let Some((parent, name)) = path.parent().zip(path.file_name()) else { continue };
-        let parent = root.open_file(parent.as_os_str().as_bytes(), true)?;
-        let path = parent.path().join(name);
-        match if_exists(path.symlink_metadata())? {
-            Some(found) if !found.is_dir() => fs::remove_file(path)?,
-            Some(_) if !entry.ends_with(b"/") => remove_tree(&path)?,
-            _ => {}
+        // The root refuses a parent path with links in it. The file is then reached through the parent's
+        // descriptor, so it cannot lie outside the root.
+        let follow_link = true;
+        let open_parent = root.open_file(parent.as_os_str().as_bytes(), follow_link)?;
+        let safe_path = open_parent.path().join(name);
+        let Some(existing) = if_exists(safe_path.symlink_metadata())? else { continue };
+        let stays_directory = entry.ends_with(b"/");
+        if !existing.is_dir() {
+            fs::remove_file(safe_path)?;
+        } else if !stays_directory {
+            remove_tree(&safe_path)?;
         }
     }
     let archive = BufReader::new(File::open(directory.join(ARCHIVE))?);
+    // The empty directory and the empty prefix mean that the names in the archive are relative to the root.
     unpack(archive, &root, b"", &NameMapping::AddPrefix(Vec::new()), Ownership::Exact)
         .map_err(io::Error::other)
 }

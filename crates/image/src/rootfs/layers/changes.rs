@@ -63,8 +63,11 @@ impl Comparison<'_> {
         Ok(found)
     }
 
-    /// Adds the changes in one directory. With `is_complete`, files that only exist in the layers count as
-    /// deleted. `depth` is the number of directories above this directory.
+    /// Adds the changes in one directory to `found`. `name` is its path in the root filesystem, `lowers` are
+    /// the same directory in the layers, and `depth` is the number of directories above it.
+    ///
+    /// `is_complete` means that the directory lists all files that the container sees in it: it belongs to a
+    /// full copy, or is opaque. Files that only exist in the layers then count as deleted.
     fn compare_directory(
         &self,
         directory: &FileHandle,
@@ -92,6 +95,7 @@ impl Comparison<'_> {
                 return Err(io::Error::other(format!("more than {MAX_CHANGES} files have changed")));
             }
             let below = find_in_layers(lowers, &file_name)?;
+            // A whiteout counts as a missing file.
             let child =
                 if_exists(directory.open_child(&file_name))?.filter(|child| !is_whiteout(child.metadata()));
             match (child, below) {
@@ -102,6 +106,8 @@ impl Comparison<'_> {
                 }
                 (Some(_), None) => found.push(Change { kind: ChangeKind::Added, path }),
                 (Some(child), Some(below)) => {
+                    // An overlay copies a file up only to change it. A full copy also has the unchanged
+                    // files.
                     if !self.is_copy || self.differs(&child, &below) {
                         found.push(Change { kind: ChangeKind::Changed, path });
                     }
@@ -122,21 +128,26 @@ impl Comparison<'_> {
         depth: usize,
         found: &mut Vec<Change>,
     ) -> io::Result<()> {
+        // The directory is listed before its entries. If it turns out to be unchanged, it is removed again
+        // below.
         let own_index = found.len();
         let kind = if below.is_some() { ChangeKind::Changed } else { ChangeKind::Added };
         found.push(Change { kind, path: path.to_owned() });
         let file_name = path.file_name().unwrap_or_default();
-        let is_merged = below.is_some_and(Metadata::is_dir);
-        let lower_directories =
-            if is_merged { find_lower_directories(lowers, Path::new(file_name))? } else { Vec::new() };
+        let is_directory_in_layers = below.is_some_and(Metadata::is_dir);
+        let lower_directories = if is_directory_in_layers {
+            find_lower_directories(lowers, Path::new(file_name))?
+        } else {
+            Vec::new()
+        };
         let is_complete = self.is_copy || is_opaque(&child.path())?;
         self.compare_directory(child, path, &lower_directories, is_complete, depth + 1, found)?;
-        // The kernel also copies directories to the upper layer for mount points in them. These are not
-        // changes.
-        let is_unchanged = below
+        // An unchanged directory can be in `upper` too: overlayfs copies it up when a mount point is created
+        // in it.
+        let has_same_attributes = below
             .is_some_and(|below| below.is_dir() && !owner_or_mode_differs(self.ids, child.metadata(), below));
         let has_changed_entries = found.len() > own_index + 1;
-        if is_unchanged && !has_changed_entries {
+        if has_same_attributes && !has_changed_entries {
             found.truncate(own_index);
         }
         Ok(())
@@ -153,8 +164,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns the metadata of the file `file_name` in the layers' directories `lowers`, or none if they do not
-/// contain it.
+/// Returns the metadata of the file `file_name` in the topmost of the layers' directories `lowers` that has
+/// this name. Returns `None` if none has it, or if that entry is a whiteout.
 fn find_in_layers(lowers: &[PathBuf], file_name: &OsStr) -> io::Result<Option<Metadata>> {
     for lower in lowers {
         if let Some(found) = if_exists(fs::symlink_metadata(lower.join(file_name)))? {

@@ -1,5 +1,13 @@
-//! Writes the changes over some layers as an archive in the format of the OCI image spec: with whiteouts for
-//! deleted files, and with directories only if they are new, changed, or contain changes.
+//! Writes the upper directory of an overlay, which contains a container's changes, as the tar archive of a
+//! layer.
+//!
+//! Overlayfs and the OCI image spec mark deletions differently, so they are translated:
+//!
+//! * A deleted file is a *whiteout* device in overlayfs, and an empty file `.wh.NAME` in the archive.
+//! * An *opaque* directory hides the same directory of the layers below. It has an attribute in overlayfs,
+//!   and an empty file `.wh..wh..opq` in the archive.
+//!
+//! A directory is only written if it is new, has changed, or contains changes.
 
 use std::fs;
 use std::io::{self, Write};
@@ -40,25 +48,28 @@ pub(super) fn archive(
         depth: 0,
     };
     // `true` means that a link at the end of the path is followed.
-    let file = FileHandle::open_local(upper, true).context("inspect", upper)?;
-    if let Some(below) = lowers.first() {
-        let below = fs::metadata(below).context("inspect", below)?;
-        if owner_or_mode_differs(&view.ids, file.metadata(), &below) {
-            diff_writer.writer.add_open_file(&file, Path::new("./")).context("archive", upper)?;
+    let root = FileHandle::open_local(upper, true).context("inspect", upper)?;
+    // The root directory gets an entry only if its owner or mode differs from that in the topmost layer.
+    if let Some(top_layer) = lowers.first() {
+        let below = fs::metadata(top_layer).context("inspect", top_layer)?;
+        if owner_or_mode_differs(&view.ids, root.metadata(), &below) {
+            diff_writer.writer.add_open_file(&root, Path::new("./")).context("archive", upper)?;
             diff_writer.has_changes = true;
         }
     }
-    diff_writer.write_directory(&file, Path::new(""), lowers)?;
+    diff_writer.write_directory(&root, Path::new(""), lowers)?;
     let has_changes = diff_writer.has_changes;
     diff_writer.writer.finish().context("archive", upper)?;
     Ok(has_changes)
 }
 
 struct DiffWriter<'a, W: Write> {
+    /// Upper directory of the overlay.
     root: &'a Path,
     view: &'a ContainerView,
     writer: TreeWriter<W>,
-    /// Unchanged parent directories. They are written when a file in them is written.
+    /// Directories on the way to the current one that are not in the archive yet, outermost first. An
+    /// unchanged directory waits here, and is only written if a change turns up in it.
     pending: Vec<(PathBuf, FileHandle)>,
     /// A file or a whiteout was written to the archive.
     has_changes: bool,
@@ -77,36 +88,40 @@ impl<W: Write> DiffWriter<'_, W> {
         name: &Path,
         lowers: &[PathBuf],
     ) -> Result<(), FsError> {
-        let path = self.root.join(name);
-        for file_name in directory.list_names().context("read", &path)? {
-            let name = name.join(&file_name);
-            let path = path.join(&file_name);
+        let directory_path = self.root.join(name);
+        for file_name in directory.list_names().context("read", &directory_path)? {
+            let child_name = name.join(&file_name);
+            let child_path = directory_path.join(&file_name);
             // The contents of a mount do not belong to the root filesystem.
-            if self.view.mounts.contains(&name) {
+            if self.view.mounts.contains(&child_name) {
                 continue;
             }
             let child = match directory.open_child(&file_name) {
                 Ok(child) => child,
                 // The file was removed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(FsError::new("inspect", &path, error)),
+                Err(error) => return Err(FsError::new("inspect", &child_path, error)),
             };
             if is_whiteout(child.metadata()) {
                 self.write_pending()?;
                 let mut whiteout = std::ffi::OsString::from(".wh.");
                 whiteout.push(&file_name);
-                self.writer.add_empty_file(&name.with_file_name(whiteout)).context("archive", &path)?;
+                self.writer
+                    .add_empty_file(&child_name.with_file_name(whiteout))
+                    .context("archive", &child_path)?;
                 self.has_changes = true;
             } else if child.metadata().is_dir() {
-                self.write_subdirectory(child, &name, lowers)?;
+                self.write_subdirectory(child, &child_name, lowers)?;
             } else {
                 self.write_pending()?;
-                self.write_file(&name, &child)?;
+                self.write_file(&child_name, &child)?;
             }
         }
         Ok(())
     }
 
+    /// Writes the directory `name` and the changes in it, or nothing if there are none. `lowers` holds its
+    /// parent directory in the layers below.
     fn write_subdirectory(
         &mut self,
         child: FileHandle,
@@ -115,25 +130,29 @@ impl<W: Write> DiffWriter<'_, W> {
     ) -> Result<(), FsError> {
         let path = self.root.join(name);
         let file_name = name.file_name().unwrap_or_default();
-        let mut below =
+        let mut lower_directories =
             find_lower_directories(lowers, Path::new(file_name)).context("read the layers below", &path)?;
-        let is_opaque = is_opaque(&child.path()).context("inspect", &path)? && !below.is_empty();
-        let is_unchanged = !is_opaque && below.first().is_some_and(|below| self.is_unchanged(&child, below));
+        // An opaque directory needs a marker only if the layers have a directory to hide.
+        let hides_layers =
+            is_opaque(&child.path()).context("inspect", &path)? && !lower_directories.is_empty();
+        let is_unchanged =
+            !hides_layers && lower_directories.first().is_some_and(|below| self.is_unchanged(&child, below));
         let directory = child.try_clone().context("open", &path)?;
         self.pending.push((name.to_owned(), child));
         if !is_unchanged {
+            // This writes the directory itself, after its pending parents.
             self.write_pending()?;
         }
-        if is_opaque {
-            // In a layer, this file means that the directory hides the contents of the layers below.
+        if hides_layers {
             self.writer.add_empty_file(&name.join(".wh..wh..opq")).context("archive", &path)?;
-            below.clear();
+            // Everything in the directory is new, so there is nothing to compare it with.
+            lower_directories.clear();
         }
         self.depth += 1;
         check_depth(self.depth).context("archive", &path)?;
-        self.write_directory(&directory, name, &below)?;
+        self.write_directory(&directory, name, &lower_directories)?;
         self.depth -= 1;
-        // If the directory is still pending, nothing in it has changed.
+        // If the directory is still pending, nothing in it has changed, so it is left out.
         if self.pending.last().is_some_and(|(last, _)| last == name) {
             self.pending.pop();
         }
@@ -148,6 +167,8 @@ impl<W: Write> DiffWriter<'_, W> {
         Ok(())
     }
 
+    /// Writes one entry of any type to the archive, and limits its time in the upper directory to
+    /// `latest_time`.
     fn write_file(&mut self, name: &Path, file: &FileHandle) -> Result<(), FsError> {
         let path = self.root.join(name);
         let metadata = file.metadata();
@@ -162,8 +183,9 @@ impl<W: Write> DiffWriter<'_, W> {
         }
         self.writer.add_open_file(file, name).context("archive", &path)?;
         self.has_changes = true;
-        // `latest_time` is only set for builds, whose commands have ended. So the path still leads to the
-        // same file.
+        // A build reuses the upper directory as the unpacked layer, so the file must have the same time as in
+        // the archive. Using its path is safe: `latest_time` is only set for builds, whose commands have
+        // ended.
         if let Some(latest_time) = self.latest_time.filter(|latest_time| *latest_time < metadata.mtime()) {
             let time = Timespec { tv_sec: latest_time, tv_nsec: 0 };
             let times = Timestamps { last_access: time, last_modification: time };
@@ -172,6 +194,8 @@ impl<W: Write> DiffWriter<'_, W> {
         Ok(())
     }
 
+    /// Returns whether a directory has the same owner, mode, time and extended attributes as the directory
+    /// `below`.
     fn is_unchanged(&self, file: &FileHandle, below: &Path) -> bool {
         fs::metadata(below).is_ok_and(|other| {
             !owner_or_mode_differs(&self.view.ids, file.metadata(), &other)
