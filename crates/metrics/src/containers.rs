@@ -1,4 +1,5 @@
-//! Series of containers, with the names and labels of cAdvisor, which existing dashboards query.
+//! Prometheus series of containers. They have the names and labels that cAdvisor would give them under Docker
+//! Swarm, so that existing dashboards work.
 
 use crate::page::{Labels, Page, to_seconds};
 use wharf_cluster::{
@@ -29,7 +30,7 @@ pub struct Container<'a> {
     pub spec: &'a ContainerSpec,
     /// Its limits.
     pub resources: &'a Resources,
-    /// Start of its program.
+    /// Time at which its process was started, in milliseconds since 1970.
     pub started: Option<Timestamp>,
 }
 
@@ -42,6 +43,7 @@ pub fn add_container(page: &mut Page, node: &Labels, container: &Container<'_>, 
     }
     let nano_cpus = container.resources.limits.nano_cpus;
     if nano_cpus > 0 {
+        // `nano_cpus` counts billionths of a CPU. Half a CPU gives a quota of 50,000 µs in each period.
         let quota = nano_cpus / (1_000_000_000 / CPU_PERIOD);
         page.add("container_spec_cpu_quota", "Microseconds of CPU time in each period.", labels, quota);
         page.add("container_spec_cpu_period", "Microseconds of a period.", labels, CPU_PERIOD);

@@ -1,11 +1,12 @@
-//! Series of a node's machine, with the names of node_exporter.
+//! Prometheus series of a node's machine. They have the names that node_exporter and cAdvisor would give
+//! them, so that existing dashboards work.
 
 use crate::page::{Labels, Page, to_seconds};
 use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::{NodeDescription, NodeUsage};
 
-/// Adds the series of a machine. `node` are the id and the name of its node. Without `usage`, there is only
-/// its size.
+/// Adds the series of a machine. `node` holds the id and the name of its node. Without `usage`, only the
+/// amount of memory and the number of CPUs are added.
 pub fn add_machine(
     page: &mut Page,
     labels: &Labels,
@@ -14,6 +15,7 @@ pub fn add_machine(
     usage: Option<&NodeUsage>,
 ) {
     page.add("machine_memory_bytes", "Memory of the node.", labels, description.memory);
+    // `to_seconds` only divides. Here it converts billionths of a CPU to CPUs.
     page.add("machine_cpu_cores", "CPUs of the node.", labels, to_seconds(description.nano_cpus, 1e9));
     let Some(usage) = usage else { return };
     add_identity(page, labels, node, description);
@@ -56,16 +58,16 @@ fn add_processors(page: &mut Page, labels: &Labels, usage: &NodeUsage) {
     let mut busy = 0.0;
     for (number, cpu) in usage.cpus.iter().enumerate() {
         let labels = labels.with("cpu", &number.to_string());
-        let work = [
+        let busy_modes = [
             ("user", cpu.user),
             ("nice", cpu.nice),
             ("system", cpu.system),
             ("irq", cpu.irq),
             ("softirq", cpu.softirq),
         ];
-        busy += work.iter().map(|(_, seconds)| seconds).sum::<f64>();
+        busy += busy_modes.iter().map(|(_, seconds)| seconds).sum::<f64>();
         for (mode, seconds) in
-            work.into_iter().chain([("idle", cpu.idle), ("iowait", cpu.iowait), ("steal", cpu.steal)])
+            busy_modes.into_iter().chain([("idle", cpu.idle), ("iowait", cpu.iowait), ("steal", cpu.steal)])
         {
             page.add(
                 "node_cpu_seconds_total",

@@ -1,14 +1,15 @@
-//! Writes the text format 0.0.4 of Prometheus, in which all series of a metric stand together.
+//! Writes the text format 0.0.4 of Prometheus. The format requires all series of a metric to be adjacent, so
+//! a page collects the lines by metric.
 //!
-//! The encoder of the crate `prometheus` needs a copy of all labels for each series. A container has 20
-//! series with the same labels.
+//! The encoder of the crate `prometheus` is not used, because it needs a copy of all labels for each series,
+//! and a container has 20 series with the same labels.
 
 use std::{collections::BTreeMap, fmt::Display, fmt::Write};
 
 /// Media type of a page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Labels of a series, in their final form.
+/// Labels of a series, already formatted and escaped: `a="1",b="2"`.
 #[derive(Clone, Default)]
 pub struct Labels(String);
 
@@ -51,7 +52,8 @@ impl Page {
         }
     }
 
-    /// Adds a histogram. `buckets` has upper limits, each with the number of values up to it.
+    /// Adds a histogram. `buckets` has upper limits, each with the number of values up to it. `count` and
+    /// `sum` cover all values.
     pub fn add_histogram(
         &mut self,
         name: &str,
@@ -69,15 +71,17 @@ impl Page {
             .map(|(limit, count)| (limit.to_string(), *count))
             .chain([("+Inf".to_owned(), count)]);
         // Writing to a string cannot fail.
-        limits.for_each(|(limit, count)| {
-            _ = writeln!(lines, "{name}_bucket{{{}}} {count}", labels.with("le", &limit).0);
-        });
+        for (limit, bucket_count) in limits {
+            let _ = writeln!(lines, "{name}_bucket{{{}}} {bucket_count}", labels.with("le", &limit).0);
+        }
         let _ = writeln!(lines, "{name}_sum{{{0}}} {sum}\n{name}_count{{{0}}} {count}", labels.0);
     }
 
     /// Adds the series of another page, in which each metric begins with a line `# HELP`. The `#` lines of
     /// metrics that this page already has are skipped.
     pub fn merge(&mut self, text: &str) {
+        // Lines of the metric that the last `# HELP` line has started, and whether this page lacked that
+        // metric.
         let mut current = None;
         let mut is_new = false;
         for line in text.lines() {

@@ -36,7 +36,7 @@ pub struct OverlayMount {
     pub user_namespace: Option<UserNamespace>,
 }
 
-/// Operations that the snapshotter needs to provide root filesystems.
+/// Mount operations with which the store of root filesystems (`storage::snapshot`) works.
 pub trait Mounter: Send + Sync {
     /// Mounts an overlay.
     fn mount_overlay(&self, overlay: &OverlayMount) -> io::Result<()>;

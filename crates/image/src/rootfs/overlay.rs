@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 /// True if this process is in a user namespace other than the initial one.
 static IN_USER_NAMESPACE: LazyLock<bool> = LazyLock::new(|| {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    // The initial namespace has exactly one range, which maps all IDs to themselves.
     !map.is_empty() && !map.split_whitespace().eq(["0", "0", "4294967295"])
 });
 

@@ -1,4 +1,5 @@
-//! Unpacks layers for overlayfs, without accessing anything outside the target directory.
+//! Unpacks the tar archive of an image layer into a directory that overlayfs can use as a lower layer. The
+//! archive is untrusted: its size is limited, and nothing outside the target directory is written.
 
 #[cfg(target_os = "linux")]
 mod attributes;
@@ -133,8 +134,8 @@ pub(crate) fn unpack_over(
     limits: UnpackLimits,
 ) -> Result<UnpackedLayer, UnpackError> {
     let uncompressed = decompress(source).map_err(ArchiveError::Read)?;
-    // This limit includes headers, with 4096 bytes per entry, so that the size of millions of names is
-    // limited too.
+    // The loop below counts only the data of files. This limit on the whole stream also bounds the headers,
+    // to an average of 4096 bytes per entry.
     let uncompressed = uncompressed.take(limits.bytes.saturating_add(limits.entries.saturating_mul(4096)));
     let mut archive = ArchiveReader::new(Hashing::new(uncompressed, Hasher::sha256()));
     let mut directory = LayerDirectory::open(target, below)?;
@@ -152,6 +153,8 @@ pub(crate) fn unpack_over(
         directory.apply(&entry, &mut archive)?;
     }
     directory.finish()?;
-    let (_, diff_id, _) = archive.finish(limits.bytes)?.finish();
+    // The digest covers the whole stream, so the padding after the last entry has to be read too.
+    let hashing_reader = archive.finish(limits.bytes)?;
+    let (_, diff_id, _) = hashing_reader.finish();
     Ok(UnpackedLayer { diff_id, entries, bytes })
 }

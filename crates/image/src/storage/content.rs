@@ -1,5 +1,10 @@
 //! Content store: the blobs of all images (manifests, configurations and compressed layers) in a directory,
-//! named by digest. A blob is visible only when it is complete and verified.
+//! named by digest. A blob is visible only when it is complete and verified. Until then, it is a file in the
+//! subdirectory `ingest`.
+//!
+//! New blobs are not synced to disk one by one. Instead, their names are recorded in a journal
+//! (`UnsyncedFiles`) until the next sync. After a reboot, the blobs that are still in the journal are
+//! verified.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -80,7 +85,8 @@ impl ContentStore {
     }
 
     /// Verifies a blob that may not have been synced to disk before the machine went down, and removes it if
-    /// it is corrupt.
+    /// it is corrupt. `name` is its entry in the journal: the digest with a dash instead of the colon,
+    /// `sha256-HEX`.
     fn verify_unsynced_blob(&self, name: &str) -> Result<(), ContentError> {
         if let Ok(digest) = name.replacen('-', ":", 1).parse::<Digest>()
             && self.remove_if_corrupt(&digest)?
@@ -95,7 +101,8 @@ impl ContentStore {
         let Ok(mut blob) = self.open_blob(digest) else { return Ok(false) };
         let mut hashing = Hashing::new(std::io::sink(), digest.hasher());
         std::io::copy(&mut blob, &mut hashing).context("read", &self.path(digest))?;
-        Ok(digest.expect(hashing.finish().1).is_err() && self.remove(digest)?)
+        let (_, actual, _) = hashing.finish();
+        if actual == *digest { Ok(false) } else { self.remove(digest) }
     }
 
     /// Syncs all blobs to disk, so that they need no verification after a power failure.
@@ -115,12 +122,14 @@ impl ContentStore {
         for entry in fs::read_dir(&directory).context("read", &directory)? {
             let path = entry.context("read", &directory)?.path();
             let Some(file) = if_exists(File::open(&path)).context("open", &path)? else { continue };
+            // A partial download is a file that a later download of the same digest can resume.
             if writer::is_partial(&path) {
                 let modified = file.metadata().and_then(|m| m.modified()).context("inspect", &path)?;
                 if modified.elapsed().is_ok_and(|age| age < PARTIAL_DOWNLOAD_LIFETIME) {
                     continue;
                 }
             }
+            // The lock is only free if no writer has the file open.
             if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
                 if_exists(fs::remove_file(&path)).context("remove", &path)?;
             }
@@ -223,9 +232,10 @@ impl ContentStore {
     pub async fn ingest(&self, digest: Digest, size: u64) -> Ingest {
         let store = self.clone();
         let opened = tokio::task::spawn_blocking(move || BlobWriter::resume(&store, &digest, size)).await;
-        let panicked =
+        let report_panic =
             |_| Err(FsError::new("write", Path::new("a blob"), writer::create_early_exit_error()).into());
-        Ingest::start(digest, size, opened.unwrap_or_else(panicked))
+        // If the file could not be opened, the ingest reports that error when it is used.
+        Ingest::start(digest, size, opened.unwrap_or_else(report_panic))
     }
 
     pub(crate) fn root(&self) -> &Path {

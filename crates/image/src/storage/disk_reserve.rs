@@ -1,5 +1,5 @@
-//! Keeps space free on the disk for images. The agent's database and containers' logs often share this disk
-//! and must stay writable when an image is too large.
+//! Stops the writing of images before their disk is completely full. The agent's database and containers'
+//! logs often share this disk, and must stay writable when an image is too large.
 
 use std::fs::File;
 use std::io;
@@ -22,10 +22,12 @@ impl DiskReserve {
     /// Checks the free space before `len` bytes are written to `file`. Fails like a full disk if less than
     /// the reserve is left.
     pub(crate) fn check(&mut self, file: &File, len: usize) -> io::Result<()> {
-        let unchecked_bytes = self.unchecked_bytes.map(|bytes| bytes + len as u64);
-        if unchecked_bytes.is_some_and(|bytes| bytes < CHECK_INTERVAL) {
-            self.unchecked_bytes = unchecked_bytes;
-            return Ok(());
+        // The disk is checked at the first write, and then after every `CHECK_INTERVAL` bytes.
+        if let Some(unchecked_bytes) = &mut self.unchecked_bytes {
+            *unchecked_bytes += len as u64;
+            if *unchecked_bytes < CHECK_INTERVAL {
+                return Ok(());
+            }
         }
         self.unchecked_bytes = Some(0);
         let disk = fstatvfs(file)?;

@@ -1,4 +1,10 @@
-//! Garbage collection: deletes blobs and layers that no image, snapshot or running operation needs.
+//! Garbage collection of images: deletes the blobs and unpacked layers that nothing needs. These keep them:
+//!
+//! * a *record*: an image that is stored under a name
+//! * a *snapshot*: the root filesystem of a container
+//! * a *pin*: the mark of a running operation, such as a pull
+//!
+//! Blobs are identified by their digests, and unpacked layers by their chain IDs, which are digests too.
 
 use std::collections::HashSet;
 
@@ -14,10 +20,9 @@ impl Inner {
     pub(crate) fn collect_garbage(&self, manifests_in_use: &[Digest]) -> Result<GarbageStats, ImagesError> {
         let mut collected = GarbageStats::default();
         let mut removed_layers = Vec::new();
-        // The pins are locked until the end of this block.
         {
-            // Running pulls and snapshots pin their content before they check for it, so nothing unpinned can
-            // come into use now.
+            // This blocks new pins until the end of the block. Every operation pins content before it checks
+            // that the content exists, so nothing that is unpinned now can come into use meanwhile.
             let pinned = self.pins.freeze();
             let mut needed: HashSet<Digest> = pinned.keys().copied().collect();
             for record in self.records.list() {
@@ -30,7 +35,10 @@ impl Inner {
             if let Some(snapshots) = &self.snapshots {
                 needed.extend(snapshots.list()?.into_iter().flat_map(|s| s.layers));
                 for chain_id in snapshots.layers().iter().filter(|id| !needed.contains(id)) {
-                    removed_layers.extend(snapshots.remove_layer(chain_id)?);
+                    // This only moves the layer's directory aside. Its files are deleted below.
+                    if let Some(removed) = snapshots.remove_layer(chain_id)? {
+                        removed_layers.push(removed);
+                    }
                 }
             }
             for (digest, size) in self.content.list()? {
@@ -43,15 +51,17 @@ impl Inner {
         // Files that are being written have locks of their own, so this does not need the pins.
         self.content.remove_incomplete_files().map_err(ContentError::from)?;
         collected.layers = removed_layers.len();
-        // This measures and deletes the layers' files. It takes time, so it happens after the lock is
-        // released.
+        // Deleting the files takes time, so it happens after the pins are unblocked.
         for layer in removed_layers {
             collected.bytes += layer.measure();
+            // Dropping a removed layer deletes its files.
+            drop(layer);
         }
         Ok(collected)
     }
 
-    /// Returns a manifest and all content it refers to, as far as it is present.
+    /// Returns the digests that a manifest needs: its own, those of its configuration and its layers, and the
+    /// chain IDs of the layers. If a document cannot be read, the digests that it would name are left out.
     fn find_referenced(&self, manifest: &Digest) -> Vec<Digest> {
         let mut found = vec![*manifest];
         let Ok(bytes) = self.content.read(manifest, MAX_DOCUMENT_SIZE) else { return found };

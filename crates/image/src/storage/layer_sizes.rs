@@ -1,4 +1,5 @@
-//! Measures the sizes of unpacked layers, once for each, because a layer never changes.
+//! Measures the sizes of unpacked layers. A layer never changes, so its size is cached under its chain ID,
+//! the digest that identifies it.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -23,6 +24,7 @@ impl Images {
     /// # Errors
     /// If a layer is not unpacked or cannot be read.
     pub async fn layer_sizes(&self, chain_ids: &[Digest]) -> Result<Vec<u64>, ImagesError> {
+        // If all sizes are cached, no thread is needed. One missing size makes the collected result `None`.
         let cached_sizes: Option<Vec<u64>> = {
             let sizes = self.inner.layer_sizes.0.lock();
             chain_ids.iter().map(|id| sizes.get(id).copied()).collect()
@@ -34,11 +36,12 @@ impl Images {
         self.run_blocking(move |inner| {
             let snapshots = inner.require_snapshots()?;
             let measure = |id: &Digest| -> Result<u64, ImagesError> {
-                let size = inner.layer_sizes.0.lock().get(id).copied();
-                if let Some(size) = size {
+                let cached_size = inner.layer_sizes.0.lock().get(id).copied();
+                if let Some(size) = cached_size {
                     return Ok(size);
                 }
                 let mut size = 0;
+                // One chain ID gives exactly one path.
                 for path in snapshots.layer_paths(&[*id])? {
                     size += measure_files(&path).context("measure", &path).map_err(SnapshotError::from)?;
                 }
@@ -54,6 +57,7 @@ impl Images {
 /// Returns the total size of the regular files in a directory. A file with several names counts once.
 pub fn measure_files(directory: &Path) -> io::Result<u64> {
     let mut size = 0;
+    // Files with several hard links that were counted already, by device and inode.
     let mut linked = HashSet::new();
     for entry in WalkDir::new(directory) {
         let metadata = match entry.and_then(|entry| entry.metadata()) {

@@ -1,5 +1,8 @@
 //! Local images as users of Docker see them: an image has an id, which is the digest of its configuration,
-//! and any number of names. The store has one record for each name.
+//! and any number of names.
+//!
+//! The store only has one record for each name, so this module groups the records by id. An image without any
+//! name still needs a record, or garbage collection would delete it. It gets a generated *placeholder name*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +24,7 @@ pub struct LocalImage {
     pub record: Arc<ImageRecord>,
     /// Names of all records, sorted. An image without a name has a placeholder.
     pub names: Vec<ImageName>,
-    /// Repositories of the image, each with the digest that the image has there.
+    /// Repositories of the image, each with the digest that the image has there, like Docker's `RepoDigests`.
     pub digests: BTreeSet<ImageName>,
     /// Time when the image got its last name, in seconds since 1970.
     pub named_at: u64,
@@ -47,6 +50,7 @@ impl LocalImage {
         self.names.push(record.name.clone());
         self.named_at = self.named_at.max(record.stored_at);
         if !is_unnamed(&record.name) {
+            // `target` is the digest that the name resolves to: an index, or the manifest.
             self.digests.insert(record.name.with_digest(record.target).without_tag());
         }
     }
@@ -62,7 +66,8 @@ impl LocalImage {
         self.names.iter().filter(|name| name.digest().is_none() && !is_unnamed(name))
     }
 
-    /// Returns whether a name refers to the image. As in Docker, a tag has no effect beside a digest.
+    /// Returns whether a name refers to the image. As in Docker, the tag of a name that also has a digest is
+    /// ignored.
     #[must_use]
     pub fn has_name(&self, name: &ImageName) -> bool {
         match name.digest() {
@@ -99,8 +104,8 @@ pub(crate) fn is_unnamed(name: &ImageName) -> bool {
     (name.registry(), name.repository()) == PLACEHOLDER
 }
 
-/// Finds an image in Docker's order: by its complete id, its name, or the first digits of its id. `id` and
-/// `has_name` return the id of an image and whether it has a name.
+/// Finds the image that `text` means, in Docker's order: by its complete id, its name, or the first digits of
+/// its id. `id` returns the id of an image, and `has_name` returns whether a given name refers to it.
 ///
 /// # Errors
 /// If there is none, or more than one id starts with these digits.
@@ -161,8 +166,8 @@ impl Images {
         .await
     }
 
-    /// Gives an image a name, as `docker tag` does. Unlike [`Images::tag`], keeps an image that had this name
-    /// before.
+    /// Gives an image a name, as `docker tag` does. Unlike with [`Images::tag`], another image that had this
+    /// name is not lost: if that was its only name, it is kept under a placeholder name.
     pub async fn add_name(
         &self,
         image: &ImageRecord,
@@ -180,8 +185,8 @@ impl Images {
         .await
     }
 
-    /// Stores an image without a name, unless it has a name. The caller must protect its content from garbage
-    /// collection.
+    /// Stores an image under a placeholder name, unless it is stored under another name than `image.name`.
+    /// The caller must protect its content from garbage collection.
     pub async fn keep_unnamed(&self, image: &Arc<ImageRecord>) -> Result<(), ImagesError> {
         let image = image.clone();
         self.run_blocking(move |inner| Ok(inner.keep_unnamed(&image)?)).await
@@ -198,6 +203,7 @@ impl Inner {
             .any(|other| other.config_digest == image.config_digest && other.name != image.name);
         if !has_other_name {
             let name = build_placeholder_name(image.manifest.digest);
+            // Other nodes request images by their names, so an unnamed image is not offered to them.
             self.records.insert(ImageRecord { name, is_offered: false, ..image.clone() })?;
         }
         Ok(())

@@ -66,7 +66,10 @@ impl Images {
         self.run_blocking(move |inner| {
             let mut pruned = PruneResult::default();
             for record in inner.list_unused(unused_for)? {
-                if (all || record.name.tag().is_none()) && inner.records.remove_if_unreferenced(&record)? {
+                let is_selected = all || record.name.tag().is_none();
+                // The removal is refused if a running operation holds the record, and so is about to use the
+                // image.
+                if is_selected && inner.records.remove_if_unreferenced(&record)? {
                     pruned.images.push(record.name.familiar());
                 }
             }
@@ -87,6 +90,7 @@ impl Images {
             if inner.disk_usage()? <= f64::from(thresholds.high) {
                 return Ok(None);
             }
+            // Content that belongs to no image goes first. That may free enough space.
             let mut pruned = PruneResult { collected: inner.collect_garbage(&[])?, ..PruneResult::default() };
             for record in inner.list_unused(MIN_UNUSED_TIME)? {
                 if inner.disk_usage()? < f64::from(thresholds.low) {
@@ -106,22 +110,26 @@ impl Images {
 }
 
 impl Inner {
-    /// Lists images without a root filesystem, least recently used first.
+    /// Lists the images that have no root filesystem and were not used for `unused_for`, least recently used
+    /// first.
     fn list_unused(&self, unused_for: Duration) -> Result<Vec<Arc<ImageRecord>>, ImagesError> {
         let used_layers = self.layers_in_use()?;
         let now = SystemTime::now();
-        let is_old = |at: SystemTime| now.duration_since(at).is_ok_and(|age| age >= unused_for);
-        let unused = self.records.list().into_iter().filter(|r| !used_layers.contains(&r.chain_ids));
-        let mut unused: Vec<_> = unused
-            .filter_map(|record| Some((self.records.used_at(&record.name)?, record)))
-            .filter(|(at, _)| is_old(*at))
-            .collect();
-        unused.sort_by(|(a, left), (b, right)| a.cmp(b).then_with(|| left.name.cmp(&right.name)));
+        let mut unused = Vec::new();
+        for record in self.records.list() {
+            if !used_layers.contains(&record.chain_ids)
+                && let Some(used_at) = self.records.used_at(&record.name)
+                && now.duration_since(used_at).is_ok_and(|age| age >= unused_for)
+            {
+                unused.push((used_at, record));
+            }
+        }
+        unused.sort_by(|(time_a, a), (time_b, b)| time_a.cmp(time_b).then_with(|| a.name.cmp(&b.name)));
         Ok(unused.into_iter().map(|(_, record)| record).collect())
     }
 
-    /// Returns the chain IDs of the layers of each root filesystem. An image is in use if its own list is
-    /// among them.
+    /// Returns the list of layers (their chain IDs) of each container's root filesystem. A root filesystem
+    /// does not record its image, so an image counts as in use if its own list of layers is among these.
     fn layers_in_use(&self) -> Result<HashSet<Vec<Digest>>, ImagesError> {
         Ok(match &self.snapshots {
             Some(snapshots) => snapshots.list()?.into_iter().map(|s| s.layers).collect(),

@@ -1,10 +1,13 @@
-//! Overlayfs snapshotter: stores unpacked layers by chain ID and mounts containers' root filesystems over
-//! them.
+//! Stores unpacked layers, and mounts the root filesystems of containers over them with overlayfs. As in
+//! containerd, this store is called the *snapshotter*, and a container's root filesystem is a *snapshot*. A
+//! layer is identified by its *chain ID*, a digest of the layer together with all layers below it.
 //!
-//! In the root directory, `layers/ID` holds one unpacked layer (short names keep mount options short).
-//! `chains/DIGEST` is a symbolic link to a layer, which marks it as committed. `containers/KEY` holds a
-//! container's `upper`, `work`, `rootfs` and the list of its layers. `staging` holds directories that are
-//! being created or deleted.
+//! The root directory contains:
+//!
+//! * `layers/ID`: one unpacked layer. The ID is a short number, which keeps mount options short.
+//! * `chains/CHAIN_ID`: a symbolic link to a layer. A layer is *committed* (complete) once this link exists.
+//! * `containers/KEY`: a snapshot's `upper`, `work` and `rootfs`, and the file `layers` with its chain IDs.
+//! * `staging`: directories that are being created or deleted.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -105,6 +108,7 @@ pub struct Snapshots {
     committed_layers: RwLock<HashMap<Digest, Arc<str>>>,
     /// Number of the next committed layer. In hexadecimal, it is the name of the layer's directory.
     next_id: AtomicU64,
+    /// Journal of the layers that are committed, but not yet synced to disk.
     unsynced: Arc<UnsyncedFiles>,
     /// Locked until this value is dropped. The kernel releases the lock if the process dies.
     _lock: File,
@@ -129,26 +133,10 @@ impl Snapshots {
             remove_tree(&path).context("remove", &path)?;
         }
         let unsynced = Arc::new(UnsyncedFiles::open(&root)?);
-        for name in unsynced.list_from_earlier_boots()? {
-            // Some files of the layer may be missing or incomplete, so the layer is unpacked again.
-            tracing::info!(layer = name, "removing a layer that was incomplete when the machine went down");
-            let link = root.join("chains").join(&name);
-            if_exists(fs::remove_file(&link)).context("remove", &link)?;
-            unsynced.remove(&name)?;
-        }
+        uncommit_unsynced_layers(&root, &unsynced)?;
         let committed_layers = read_committed_layers(&root)?;
-        // Delete the layer directories that were never committed, and find the next free directory name.
-        let mut next_id = 1;
-        for id in list_directory(&root.join("layers"))? {
-            if committed_layers.values().any(|used| **used == *id) {
-                next_id = next_id.max(u64::from_str_radix(&id, 16).unwrap_or(0) + 1);
-            } else if id != EMPTY_LAYER {
-                let path = root.join("layers").join(id);
-                remove_tree(&path).context("remove", &path)?;
-            }
-        }
+        let next_id = AtomicU64::new(remove_uncommitted_layers(&root, &committed_layers)?);
         let committed_layers = RwLock::new(committed_layers);
-        let next_id = AtomicU64::new(next_id);
         Ok(Snapshots { root, mounter, committed_layers, next_id, unsynced, _lock: lock })
     }
 
@@ -167,7 +155,8 @@ impl Snapshots {
         self.committed_layers.read().keys().copied().collect()
     }
 
-    /// Returns the directories of the layers `chain_ids` (lowest first), topmost first.
+    /// Returns the directories of layers. `chain_ids` has the lowest layer first. The result has the topmost
+    /// layer first, as overlayfs needs it.
     pub fn layer_paths(&self, chain_ids: &[Digest]) -> Result<Vec<PathBuf>, SnapshotError> {
         let committed_layers = self.committed_layers.read();
         let directory = |id: &Digest| {
@@ -203,6 +192,7 @@ impl Snapshots {
     ) -> Result<Snapshot, SnapshotError> {
         let directory = self.container_path(key);
         let mut lowers = self.layer_paths(chain_ids)?;
+        // Overlayfs needs at least one lower layer.
         if lowers.is_empty() {
             lowers.push(self.root.join("layers").join(EMPTY_LAYER));
         }
@@ -231,23 +221,38 @@ impl Snapshots {
             }
             Err(e) => return Err(FsError::new("create", &directory, e).into()),
         }
-        create_overlay_directories(&overlay)?;
-        if let Some(user_namespace) = user_namespace {
-            // Only root in the container's user namespace may access the directory.
+        self.create_and_mount(key, chain_ids, &overlay)?;
+        let mounted = true;
+        Ok(self.describe_snapshot(key, chain_ids.to_vec(), mounted))
+    }
+
+    /// Fills the new, empty directory of a snapshot, and mounts its overlay. If the mount fails, the snapshot
+    /// is removed again.
+    fn create_and_mount(
+        &self,
+        key: &SnapshotKey,
+        chain_ids: &[Digest],
+        overlay: &OverlayMount,
+    ) -> Result<(), SnapshotError> {
+        let directory = self.container_path(key);
+        create_overlay_directories(overlay)?;
+        if let Some(user_namespace) = &overlay.user_namespace {
+            // The container's root user is an ordinary user on the host. It has to pass through this
+            // directory to reach its root filesystem, so its group, and no other, gets that permission.
             chown(&directory, None, Some(user_namespace.first_host_id()))
                 .context("change the group of", &directory)?;
             fs::set_permissions(&directory, fs::Permissions::from_mode(0o710))
                 .context("change the mode of", &directory)?;
         }
+        // The list is written last, so a directory with a list is complete.
         let list: String = chain_ids.iter().map(|id| format!("{id}\n")).collect();
         let list_path = directory.join("layers");
         fs::write(&list_path, list).context("write", &list_path)?;
-        if let Err(e) = self.mount(&overlay) {
+        if let Err(e) = self.mount(overlay) {
             self.remove(key)?;
             return Err(e);
         }
-        let mounted = true;
-        Ok(self.describe_snapshot(key, chain_ids.to_vec(), mounted))
+        Ok(())
     }
 
     /// Mounts an existing root filesystem if it is not mounted, as after a reboot.
@@ -272,9 +277,9 @@ impl Snapshots {
         let target = directory.join("rootfs");
         let mapped = directory.join("mapped");
         self.mounter.unmount(&target).context("unmount", &target)?;
-        // For a user namespace, layers are mounted in `mapped` while the root filesystem is mounted over
-        // them. An interrupted attempt may have left such mounts. The layers' files must not be deleted with
-        // the directory.
+        // For a user namespace, `KernelMounter` briefly mounts the layers in `mapped`, and an interrupted
+        // attempt may have left them there. They are unmounted first, so that the layers' files are not
+        // deleted with the directory.
         for mount_point in self.mounter.list(&mapped).context("list mounts at", &mapped)? {
             self.mounter.unmount(&mount_point).context("unmount", &mount_point)?;
         }
@@ -390,9 +395,11 @@ impl StagedLayer<'_> {
         self.directory.path()
     }
 
-    /// Commits the layer under its chain ID. An existing layer is kept. The layer survives a crash of this
-    /// process. It survives a power failure only after the next sync; until then the next start after a power
-    /// failure removes it.
+    /// Commits the layer under its chain ID. If that layer exists already, it is kept, and this one is
+    /// deleted.
+    ///
+    /// The layer survives a crash of this process. If the power fails before the next sync, the next start
+    /// removes it.
     pub fn commit(self, chain_id: &Digest) -> Result<(), SnapshotError> {
         let snapshots = self.snapshots;
         if snapshots.has_layer(chain_id) {
@@ -415,7 +422,38 @@ fn link_name(chain_id: &Digest) -> String {
     chain_id.to_string().replace(':', "-")
 }
 
-/// Returns the committed layers: links by chain ID whose target exists.
+/// Removes the links of the layers that were not synced before the machine went down. Some of their files may
+/// be missing or incomplete, so they have to be unpacked again.
+fn uncommit_unsynced_layers(root: &Path, unsynced: &UnsyncedFiles) -> Result<(), SnapshotError> {
+    for name in unsynced.list_from_earlier_boots()? {
+        tracing::info!(layer = name, "removing a layer that was incomplete when the machine went down");
+        let link = root.join("chains").join(&name);
+        if_exists(fs::remove_file(&link)).context("remove", &link)?;
+        unsynced.remove(&name)?;
+    }
+    Ok(())
+}
+
+/// Deletes the directories in `layers` that are not committed. Returns the number for the next layer, which
+/// is higher than those of all remaining layers.
+fn remove_uncommitted_layers(
+    root: &Path,
+    committed_layers: &HashMap<Digest, Arc<str>>,
+) -> Result<u64, SnapshotError> {
+    let mut next_id = 1;
+    for id in list_directory(&root.join("layers"))? {
+        if committed_layers.values().any(|used| **used == *id) {
+            next_id = next_id.max(u64::from_str_radix(&id, 16).unwrap_or(0) + 1);
+        } else if id != EMPTY_LAYER {
+            let path = root.join("layers").join(id);
+            remove_tree(&path).context("remove", &path)?;
+        }
+    }
+    Ok(next_id)
+}
+
+/// Returns the directory names of the committed layers, by chain ID. Removes links that are invalid or
+/// dangling.
 fn read_committed_layers(root: &Path) -> Result<HashMap<Digest, Arc<str>>, SnapshotError> {
     let directory = root.join("chains");
     let mut chains = HashMap::new();

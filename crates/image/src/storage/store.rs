@@ -36,9 +36,10 @@ pub struct ImageRecord {
     pub platform: Platform,
     /// Blobs of the layers, lowest first.
     pub layers: Vec<Descriptor>,
-    /// Chain IDs of the layers, lowest first.
+    /// Chain IDs of the layers, lowest first. A chain ID identifies an unpacked layer together with all
+    /// layers below it.
     pub chain_ids: Vec<Digest>,
-    /// Set if the layers are unpacked in the snapshotter.
+    /// Set if the layers are unpacked, so that containers can be started from the image.
     pub unpacked: bool,
     /// Build time, RFC 3339, if it is known.
     pub created: Option<String>,
@@ -76,7 +77,8 @@ impl ImageRecord {
         }
     }
 
-    /// Returns the record of the same image under another name, stored now.
+    /// Returns the record of the same image under another name, stored now. The new name is not offered to
+    /// other nodes.
     pub(crate) fn with_name(&self, name: ImageName) -> Self {
         ImageRecord { name, stored_at: unix_time(), is_offered: false, ..self.clone() }
     }
@@ -171,15 +173,19 @@ impl ImageStore {
         self.write(&mut self.records.write(), record)
     }
 
-    /// Marks an image as offered, unless its name refers to another image by now. Returns the image's current
-    /// record.
+    /// Marks an image as offered to other nodes, and returns its updated record. If its name no longer refers
+    /// to it, nothing changes, and `image` is returned.
     pub(crate) fn mark_offered(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, StoreError> {
         let mut records = self.records.write();
-        match records.get(&image.name).filter(|current| current.manifest == image.manifest).cloned() {
-            Some(current) if current.is_offered => Ok(current),
-            Some(current) => self.write(&mut records, ImageRecord { is_offered: true, ..(*current).clone() }),
-            None => Ok(image),
+        let current = match records.get(&image.name) {
+            Some(current) if current.manifest == image.manifest => current.clone(),
+            // The name was removed, or refers to another image by now.
+            _ => return Ok(image),
+        };
+        if current.is_offered {
+            return Ok(current);
         }
+        self.write(&mut records, ImageRecord { is_offered: true, ..(*current).clone() })
     }
 
     /// Returns a receiver that is notified whenever a record is stored or removed.
@@ -218,12 +224,12 @@ impl ImageStore {
         let _ = utimensat(CWD, self.record_path(name), &times, AtFlags::empty());
     }
 
-    /// Removes a record if the store still contains it and no other reference to it exists. A holder of a
-    /// reference is about to use the image.
+    /// Removes a record if the store still contains it and nobody but the caller holds a clone of its `Arc`.
+    /// Any other holder is about to use the image. Returns whether the record was removed.
     pub(crate) fn remove_if_unreferenced(&self, record: &Arc<ImageRecord>) -> Result<bool, StoreError> {
         let mut records = self.records.write();
         let is_unreferenced = records.get(&record.name).is_some_and(|current| {
-            // The references of the store and of the caller.
+            // The two expected references are those of the store and of the caller.
             Arc::ptr_eq(current, record) && Arc::strong_count(current) == 2
         });
         if is_unreferenced {
@@ -246,11 +252,13 @@ impl ImageStore {
         self.changes.send_replace(());
         let path = self.record_path(name);
         if_exists(fs::remove_file(&path)).context("remove", &path)?;
-        // Otherwise the name could return after a power failure.
+        // Without this sync, the removed name could return after a power failure.
         sync_parent(&path).context("sync the directory of", &path)?;
         Ok(true)
     }
 
+    /// Returns the file of a record. It is named after a hash, because an image name can be long and contain
+    /// slashes.
     fn record_path(&self, name: &ImageName) -> PathBuf {
         self.directory.join(format!("{}.json", Digest::of(name.to_string().as_bytes()).hex()))
     }

@@ -1,6 +1,9 @@
-//! Journal of files that are written but not yet synced to disk. Syncing each file would take longer than
-//! writing it. Instead, a journal entry is written before each file, which journaling file systems keep in
-//! this order. After a power failure, the entries name the files that must be verified.
+//! Journal of the blobs or layers that are written but not yet synced to disk.
+//!
+//! Syncing each file would take longer than writing it. Instead, a journal entry is created before each file,
+//! and the whole file system is synced later. A journaling file system keeps this order, so no file can
+//! survive a power failure without its entry. The remaining entries then name the files that must be
+//! verified.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -34,8 +37,10 @@ impl UnsyncedFiles {
         Ok(UnsyncedFiles { directory, boot_id: boot_id.trim().to_owned(), entries: Mutex::default() })
     }
 
-    /// Lists the entries of earlier boots, whose files may be incomplete. Files of the current boot are
-    /// complete, even if they are not yet synced.
+    /// Lists the entries of earlier boots, whose files may be incomplete.
+    ///
+    /// Entries that an earlier process has left in the current boot are not listed: their files are complete
+    /// in the page cache. This value takes them over, so that the next `sync` removes them.
     pub(crate) fn list_from_earlier_boots(&self) -> Result<Vec<String>, FsError> {
         let mut names = Vec::new();
         let mut entries = self.entries.lock();

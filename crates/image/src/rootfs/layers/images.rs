@@ -1,4 +1,5 @@
-//! Creates images from local layers, for one platform or several.
+//! Creates images from layers that are already on this machine, for one platform or several. The caller's
+//! `Pins` protect the new content from garbage collection until the image is stored under a name.
 
 use std::sync::Arc;
 
@@ -71,10 +72,12 @@ impl Images {
             pins.add([digest]);
             inner.content.insert_as(&digest, &bytes)?;
             let host = Platform::host();
-            // `max_by_key` returns the last of several equal images, so the order is reversed to get the
-            // first one.
+            // An image that does not run here has the score `None`, which is the lowest. `max_by_key` returns
+            // the last of several equal images, so the order is reversed to get the first one.
             let best = images.iter().rev().max_by_key(|image| host.match_score(&image.platform));
             let best = best.ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
+            // `target` is the digest that the name resolves to. That is now the index, not the image's
+            // manifest.
             let record = ImageRecord { target: digest, ..best.with_name(name) };
             let stored = inner.records.insert(record).map_err(ImagesError::from)?;
             Ok((stored, Descriptor::new(media_type::OCI_INDEX, digest, bytes.len() as u64)))

@@ -1,5 +1,7 @@
 //! Unpacks missing layers, and mounts root filesystems over unpacked ones. Image builds and `docker commit`
 //! use this, because their layers are not part of a stored image yet.
+//!
+//! An unpacked layer is stored under its *chain ID*, a digest of the layer together with all layers below it.
 
 use std::sync::Arc;
 
@@ -19,10 +21,11 @@ impl Images {
         self.inner.snapshots.as_ref().is_some_and(|snapshots| snapshots.has_layer(chain_id))
     }
 
-    /// Unpacks a layer over the layers `below` (chain IDs, lowest first), unless it is already unpacked. A
-    /// missing blob is downloaded from `from`: an image's repository, with the given credentials or the
-    /// stored ones. Without `from`, the blob must be stored already. `pins` protects the blob and the
-    /// unpacked layer from garbage collection. Returns the layer's chain ID.
+    /// Unpacks a layer over the layers `below` (chain IDs, lowest first), unless it is already unpacked.
+    /// Returns the layer's chain ID. `pins` protects the blob and the unpacked layer from garbage collection.
+    ///
+    /// `from` says where to download the blob if it is missing: an image in the right repository, and
+    /// credentials that replace the stored ones. Without `from`, the blob must be on this machine.
     pub async fn ensure_layer(
         &self,
         layer: &CreatedLayer,
@@ -39,7 +42,7 @@ impl Images {
         }
         let mut chain_ids = below.to_vec();
         chain_ids.push(chain_id);
-        // `pins` already protects the content, so this guard stays empty.
+        // `unpack` requires a guard with pins. `pins` already protects the content, so it gets an empty one.
         let pinned = Arc::new(self.inner.pins.new_guard());
         self.unpack(&layer.blob, layer.diff_id, &chain_ids, pinned, &Listeners::default()).await?;
         Ok(chain_id)

@@ -1,5 +1,8 @@
 //! Provides root filesystems as copies of their layers, for machines on which the kernel cannot mount
 //! overlays. Copies need time and disk space, but no kernel support.
+//!
+//! A copy counts as "mounted" while a marker file exists beside it. The layers are in overlayfs's format, so
+//! the copy applies their whiteouts (deleted files) and opaque directories (which hide the layers below).
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -21,13 +24,16 @@ pub struct CopyMounter;
 
 impl Mounter for CopyMounter {
     fn mount_overlay(&self, overlay: &OverlayMount) -> io::Result<()> {
+        // The copy is built in the work directory and then renamed, so the target never holds a partial copy.
         let copy = overlay.work.join("copy");
         if_exists(remove_tree(&copy))?;
         fs::create_dir(&copy)?;
+        // `lowers` has the topmost layer first, and that one must be copied last.
         for layer in overlay.lowers.iter().rev() {
             copy_layer(layer, &copy)?;
         }
         if let Some(user_namespace) = &overlay.user_namespace {
+            // `None`, because a copy has no upper directory.
             user_namespace.change_owners(&copy, None)?;
         }
         // An earlier attempt may have left a directory at the target.
@@ -62,6 +68,7 @@ impl Mounter for CopyMounter {
 /// Copies one layer over `target` and applies its whiteouts. The layer was unpacked by this crate, so none of
 /// its names leads out of the layer, and each directory is checked before anything is created in it.
 fn copy_layer(layer: &Path, target: &Path) -> io::Result<()> {
+    // First copy of each file with several hard links, by device and inode.
     let mut links: HashMap<(u64, u64), PathBuf> = HashMap::new();
     let mut directories = Vec::new();
     for entry in WalkDir::new(layer).follow_links(false) {
@@ -98,19 +105,22 @@ fn copy_layer(layer: &Path, target: &Path) -> io::Result<()> {
         }
         copy_attributes(from, &to, &metadata)?;
     }
-    // Creating a file changes its directory's time, so directories come last.
+    // Creating a file changes its directory's time, so the times of directories are set last.
     for (to, metadata) in directories.iter().rev() {
         set_times(to, metadata)?;
     }
     Ok(())
 }
 
+/// Copies the directory `from` to `to`, without its entries. `relative` is its path in the layer.
 fn create_directory(from: &Path, to: &Path, relative: &Path) -> io::Result<()> {
     let existing = if_exists(fs::symlink_metadata(to))?;
-    let is_opaque = overlay::is_opaque(from)?;
     let is_root = relative.as_os_str().is_empty();
+    // As in overlayfs, the root cannot be opaque.
+    let hides_layers_below = overlay::is_opaque(from)? && !is_root;
     match existing {
-        Some(existing) if existing.is_dir() && (is_root || !is_opaque) => {}
+        // The directory is merged with that of the layers below.
+        Some(existing) if existing.is_dir() && !hides_layers_below => {}
         Some(_) => {
             remove_existing(to)?;
             fs::create_dir(to)?;

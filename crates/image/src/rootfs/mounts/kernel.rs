@@ -1,4 +1,6 @@
-//! Mounts overlays with the system calls of Linux.
+//! Mounts and unmounts overlays with the system calls of Linux. It prefers the new mount API (`fsopen`), and
+//! falls back to `mount(2)`. For a container with a user namespace, it prefers ID-mapped mounts of the
+//! layers, and falls back to changing the owners of all files.
 
 use std::fs;
 use std::io;
@@ -18,15 +20,22 @@ use crate::rootfs::overlay;
 const TRIAL_PREFIX: &str = "overlay-trial-";
 
 impl OverlayMount {
-    /// Returns the common parent directory of all paths, and the mount with paths relative to it. Every
-    /// process that reads the mount table reads these paths for all containers, so short paths save time. The
-    /// user namespace is omitted, because the kernel does not need it for the mount itself.
+    /// Returns the deepest directory that contains all paths, and the mount with paths relative to it. The
+    /// paths appear in the mount table, which many processes read for all containers, so short paths save
+    /// time.
+    ///
+    /// The result has no user namespace, because the caller has dealt with it, and the mount itself does not
+    /// use it.
     fn with_relative_paths(&self) -> (PathBuf, OverlayMount) {
-        let paths = || self.lowers.iter().chain([&self.work, &self.target]);
-        let holds_all = |directory: &&Path| paths().all(|path| path.starts_with(directory));
-        let mut directories =
-            self.upper.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty());
-        let directory = directories.find(holds_all).unwrap_or(Path::new("."));
+        let other_paths = || self.lowers.iter().chain([&self.work, &self.target]);
+        // The search goes up from the parent of `upper`.
+        let directory = self
+            .upper
+            .ancestors()
+            .skip(1)
+            .filter(|ancestor| !ancestor.as_os_str().is_empty())
+            .find(|ancestor| other_paths().all(|path| path.starts_with(ancestor)))
+            .unwrap_or(Path::new("."));
         let relative_path = |path: &PathBuf| path.strip_prefix(directory).unwrap_or(path).to_owned();
         let relative = OverlayMount {
             lowers: self.lowers.iter().map(relative_path).collect(),
@@ -57,12 +66,13 @@ impl Mounter for KernelMounter {
     }
 
     fn unmount(&self, target: &Path) -> io::Result<()> {
-        let is_unmounted = |e| matches!(e, rustix::io::Errno::INVAL | rustix::io::Errno::NOENT);
         match unmount(target, UnmountFlags::NOFOLLOW) {
+            // The mount is in use, so it is detached now, and the kernel releases it after its last user.
             Err(rustix::io::Errno::BUSY) => {
                 Ok(unmount(target, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)?)
             }
-            Err(e) if is_unmounted(e) => Ok(()),
+            // Nothing is mounted there, or the path does not exist.
+            Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => Ok(()),
             result => Ok(result?),
         }
     }
@@ -136,15 +146,15 @@ pub fn try_overlay(directory: &Path) -> io::Result<()> {
         }
     }
     let trial = tempfile::Builder::new().prefix(TRIAL_PREFIX).tempdir_in(directory)?;
-    let mount_point = |name: &str| {
+    let create_directory = |name: &str| {
         let path = trial.path().join(name);
         fs::create_dir(&path).map(|()| path)
     };
     let overlay = OverlayMount {
-        lowers: vec![mount_point("lower")?],
-        upper: mount_point("upper")?,
-        work: mount_point("work")?,
-        target: mount_point("target")?,
+        lowers: vec![create_directory("lower")?],
+        upper: create_directory("upper")?,
+        work: create_directory("work")?,
+        target: create_directory("target")?,
         user_namespace: None,
     };
     KernelMounter.mount_overlay(&overlay)?;
@@ -156,6 +166,7 @@ fn mount_with_parameters(overlay: &OverlayMount) -> rustix::io::Result<()> {
     let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&context, "source", "overlay")?;
     if overlay::is_in_user_namespace() {
+        // Only the host's root may use `trusted.*` attributes, so overlayfs is told to use `user.*`.
         fsconfig_set_flag(&context, "userxattr")?;
     }
     for lower in &overlay.lowers {
@@ -209,6 +220,7 @@ fn parse_mount_points(table: &[u8]) -> Vec<PathBuf> {
 }
 
 /// Decodes the octal escapes with which the kernel writes spaces and similar characters in a table of mounts.
+/// For example, `a\040b` gives `a b`.
 pub fn unescape_mount_field(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;

@@ -106,10 +106,11 @@ impl UserNamespace {
     /// If a file's owner cannot be changed.
     pub(crate) fn change_owners(&self, directory: &Path, upper: Option<&Path>) -> io::Result<()> {
         let is_in_upper = |path: &Path| {
-            let relative = path.strip_prefix(directory).ok();
-            upper.zip(relative).is_some_and(|(upper, path)| fs::symlink_metadata(upper.join(path)).is_ok())
+            let (Some(upper), Ok(relative)) = (upper, path.strip_prefix(directory)) else { return false };
+            fs::symlink_metadata(upper.join(relative)).is_ok()
         };
-        // Files with several names, and their new owners.
+        // Files with several hard links that this call has changed, as (device and inode, new user, new
+        // group).
         let mut changed_links = HashSet::new();
         for entry in WalkDir::new(directory).follow_links(false).same_file_system(true) {
             let entry = entry.map_err(io::Error::from)?;
@@ -121,22 +122,24 @@ impl UserNamespace {
             if (uid, gid) == (old_uid, old_gid) {
                 continue;
             }
-            // If `first_host_id` is less than `count`, these IDs exist both in the container and on the host.
-            // Then an owner does not show whether it was translated.
+            // An owner must not be translated twice. Normally, a translated ID is at least `count`, and
+            // `to_host` leaves it alone. But if `first_host_id` is less than `count`, the two ranges overlap,
+            // and an ID in the overlap can be either a container's or the host's.
             let is_ambiguous = |id: u32| (self.first_host_id..self.count).contains(&id);
-            let file = (metadata.dev(), metadata.ino());
             let has_ambiguous_owner = is_ambiguous(old_uid) || is_ambiguous(old_gid);
-            // The owner was translated through another hard link, or before a reboot.
-            let is_translated =
-                || changed_links.contains(&(file, old_uid, old_gid)) || is_in_upper(entry.path());
-            if has_ambiguous_owner && is_translated() {
+            let file = (metadata.dev(), metadata.ino());
+            // Such an owner was translated already if this call has changed the file through another hard
+            // link, or if the file is in `upper` from before a reboot.
+            if has_ambiguous_owner
+                && (changed_links.contains(&(file, old_uid, old_gid)) || is_in_upper(entry.path()))
+            {
                 continue;
             }
             if metadata.nlink() > 1 && !metadata.is_dir() {
                 changed_links.insert((file, uid, gid));
             }
             lchown(entry.path(), Some(uid), Some(gid))?;
-            // Changing the owner clears the set-user-ID and set-group-ID bits.
+            // Changing the owner clears the set-user-ID and set-group-ID bits, so the mode is restored.
             if metadata.mode() & 0o6000 != 0 && metadata.is_file() {
                 fs::set_permissions(entry.path(), fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
             }
@@ -154,7 +157,7 @@ pub(crate) fn is_unsupported(error: &io::Error) -> bool {
 }
 
 /// Creates a user namespace and returns its descriptor. A namespace needs a process until its descriptor is
-/// open, so a child process is started that does nothing else.
+/// open. So a child process creates it, reports success through a pipe, and then sleeps until it is killed.
 #[cfg(target_os = "linux")]
 fn create_user_namespace(first_host_id: u32, count: u32) -> io::Result<OwnedFd> {
     let (reader, writer) = io::pipe()?;
@@ -176,20 +179,7 @@ fn create_user_namespace(first_host_id: u32, count: u32) -> io::Result<OwnedFd> 
         }
     }
     drop(writer);
-    let namespace = (|| {
-        let mut succeeded = [0];
-        io::Read::read_exact(&mut &reader, &mut succeeded)?;
-        if succeeded != [1] {
-            return Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                "the kernel does not allow user namespaces",
-            ));
-        }
-        for map in ["uid_map", "gid_map"] {
-            fs::write(format!("/proc/{child}/{map}"), format!("0 {first_host_id} {count}\n"))?;
-        }
-        fs::File::open(format!("/proc/{child}/ns/user")).map(OwnedFd::from)
-    })();
+    let namespace = map_and_open_namespace(child, &reader, first_host_id, count);
     // SAFETY: the process is a child of this process that was not waited for, so its PID cannot belong to
     // another process.
     unsafe {
@@ -197,6 +187,26 @@ fn create_user_namespace(first_host_id: u32, count: u32) -> io::Result<OwnedFd> 
         libc::waitpid(child, std::ptr::null_mut(), 0);
     }
     namespace
+}
+
+/// Waits until `child` reports through the pipe that it has created a user namespace. Then writes the ID maps
+/// of that namespace, and opens it.
+#[cfg(target_os = "linux")]
+fn map_and_open_namespace(
+    child: libc::pid_t,
+    mut pipe: &io::PipeReader,
+    first_host_id: u32,
+    count: u32,
+) -> io::Result<OwnedFd> {
+    let mut succeeded = [0];
+    io::Read::read_exact(&mut pipe, &mut succeeded)?;
+    if succeeded != [1] {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "the kernel does not allow user namespaces"));
+    }
+    for map in ["uid_map", "gid_map"] {
+        fs::write(format!("/proc/{child}/{map}"), format!("0 {first_host_id} {count}\n"))?;
+    }
+    fs::File::open(format!("/proc/{child}/ns/user")).map(OwnedFd::from)
 }
 
 #[cfg(test)]

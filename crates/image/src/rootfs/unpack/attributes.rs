@@ -9,8 +9,8 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod,
-    fchown, fsetxattr, fstat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags, chmodat, chownat,
+    fchmod, fchown, fsetxattr, fstat, utimensat,
 };
 use rustix::io::Errno;
 
@@ -22,25 +22,20 @@ use crate::rootfs::unpack::UnpackError;
 use crate::rootfs::unpack::directory::{LayerDirectory, UnpackResult, entry_error};
 use crate::rootfs::unpack::name::EntryName;
 
-/// Maximum total length of what is remembered to set the times and extended attributes of directories, in
-/// bytes.
-const MAX_NAMES: u64 = 128 << 20;
+/// Memory limit in bytes for the paths and attributes of directories that are remembered until the end.
+const MAX_REMEMBERED_BYTES: u64 = 128 << 20;
 
 /// Name and value of an extended attribute.
 pub(super) type Attribute = (Vec<u8>, Vec<u8>);
 
 impl LayerDirectory<'_> {
-    /// Gives a directory without its own entry the attributes that it has in the layers below. `entry` is the
-    /// name of the entry in this directory that is being unpacked, for error messages; `None` means the root
-    /// directory.
+    /// Gives the directory `path`, which has no entry in the archive, the attributes that it has in the
+    /// layers below, or mode 0755 if it is new. `entry` only serves error messages: it is the name of the
+    /// entry for which the directory was created, or `None` for the root directory.
     pub(super) fn inherit_attributes(&mut self, path: &[u8], entry: Option<&[u8]>) -> UnpackResult<()> {
         let failed = |e| entry_error(self.path, entry.unwrap_or(b"./"), e);
         let directory = self.open_directory(path, OFlags::RDONLY).map_err(failed)?;
-        let lower = self.lower_roots()?.iter().find_map(|lower| open_in_root(lower, path, OFlags::PATH).ok());
-        // Anything else than a directory there, such as a whiteout, means that the directory is new.
-        let lower = lower.and_then(|l| fstat(&l).ok().map(|stat| (stat, l)));
-        let lower = lower.filter(|(stat, _)| file_type(stat) == FileType::Directory);
-        let Some((stat, lower)) = lower else {
+        let Some((lower, stat)) = find_lower_directory(self.lower_roots()?, path) else {
             return fchmod(&directory, Mode::from_raw_mode(0o755)).map_err(failed);
         };
         fchown(&directory, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))
@@ -74,13 +69,15 @@ impl LayerDirectory<'_> {
     }
 
     fn count_remembered(&mut self, bytes: usize) -> UnpackResult<()> {
-        self.names_length += bytes as u64;
-        if self.names_length > MAX_NAMES {
-            return Err(UnpackError::Limit { what: "bytes of directory names", limit: MAX_NAMES });
+        self.remembered_bytes += bytes as u64;
+        if self.remembered_bytes > MAX_REMEMBERED_BYTES {
+            return Err(UnpackError::Limit { what: "bytes of directory names", limit: MAX_REMEMBERED_BYTES });
         }
         Ok(())
     }
 
+    /// Applies a directory's own entry. The time and the default ACL are remembered, and everything else is
+    /// set now.
     pub(super) fn set_directory_attributes(&mut self, path: &[u8], entry: &Entry) -> UnpackResult<()> {
         let directory = self.open_directory(path, OFlags::RDONLY).map_err(|e| self.error(entry, e))?;
         self.set_attributes(entry, &directory)?;
@@ -122,6 +119,14 @@ impl LayerDirectory<'_> {
     }
 }
 
+/// Opens `path` in the topmost of the layers that has it, and returns it with its status. Returns `None` if
+/// no layer has it, or if it is not a directory there, for example because a whiteout has deleted it.
+fn find_lower_directory(lower_roots: &[OwnedFd], path: &[u8]) -> Option<(OwnedFd, Stat)> {
+    let found = lower_roots.iter().find_map(|root| open_in_root(root, path, OFlags::PATH).ok())?;
+    let stat = fstat(&found).ok()?;
+    (file_type(&stat) == FileType::Directory).then_some((found, stat))
+}
+
 /// Returns the extended attributes of an open file that belong to an image.
 pub(super) fn read_extended_attributes(file: impl AsFd) -> Result<Vec<Attribute>, Errno> {
     // This path refers to the open file. It also works for descriptors that were opened without access to the
@@ -139,7 +144,8 @@ pub(super) fn set_extended_attributes<'a>(
     for (name, value) in attributes {
         match fsetxattr(file.as_fd(), &**name, value, XattrFlags::empty()) {
             Ok(()) => {}
-            // Some file systems do not support user attributes, so programs cannot rely on them.
+            // Some file systems do not support user attributes. Programs cannot rely on them, so that is no
+            // error.
             Err(Errno::OPNOTSUPP) if name.starts_with(b"user.") => {}
             Err(e) => return Err(e),
         }

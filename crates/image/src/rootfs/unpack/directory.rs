@@ -1,5 +1,8 @@
-//! Creates the files of a layer in a directory. Every operation is relative to the descriptor of a directory
-//! that was opened below the root, so no entry can lead out of it.
+//! Creates the files of a layer's archive in a directory, in the format of overlayfs. Every operation is
+//! relative to the descriptor of a directory that was opened below the root, so no entry can lead out of it.
+//!
+//! A *whiteout* marks a file of the layers below as deleted, and an *opaque* directory hides their directory
+//! of the same name. `whiteout.rs` creates both, and `attributes.rs` sets owners, modes and times.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -45,17 +48,21 @@ pub(super) struct LayerDirectory<'a> {
     last_directory: Option<(Vec<u8>, Rc<OwnedFd>)>,
     /// Times of directories. They are set at the end, because creating a file changes its directory's time.
     pub(super) times: BTreeMap<Vec<u8>, Timespec>,
-    /// Extended attributes of directories that are set at the end: default access control lists, because new
-    /// files would inherit them, and attributes of the layers below, because the directory's own entry may
-    /// follow.
+    /// Extended attributes of directories, by path, that are set at the end. There are two kinds:
+    ///
+    /// * default access control lists, because new files would inherit them
+    /// * attributes inherited from the layers below, because the directory's own entry may follow and replace
+    ///   them
     pub(super) late_attributes: BTreeMap<Vec<u8>, Vec<Attribute>>,
-    /// Total length of everything that was inserted into `times` and `late_attributes`. It is limited.
-    pub(super) names_length: u64,
+    /// Total length of everything that was inserted into `times` and `late_attributes`. `attributes.rs`
+    /// limits it.
+    pub(super) remembered_bytes: u64,
     /// The archive has an entry for the root itself, which sets its attributes.
     has_root_entry: bool,
     /// True if this layer hides everything in the layers below.
     pub(super) root_is_opaque: bool,
     buffer: Vec<u8>,
+    /// Makes writes fail before the disk is completely full.
     disk_reserve: DiskReserve,
 }
 
@@ -72,7 +79,7 @@ impl<'a> LayerDirectory<'a> {
             last_directory: None,
             times: BTreeMap::new(),
             late_attributes: BTreeMap::new(),
-            names_length: 0,
+            remembered_bytes: 0,
             has_root_entry: false,
             root_is_opaque: false,
             buffer: vec![0; BUFFER_SIZE],
@@ -97,6 +104,7 @@ impl<'a> LayerDirectory<'a> {
         archive: &mut ArchiveReader<R>,
     ) -> UnpackResult<()> {
         let name = split_name(&entry.path).map_err(|reason| UnpackError::entry(&entry.path, reason))?;
+        // The entry stands for the root directory itself, such as `./`.
         let Some(name) = name else {
             if entry.kind == EntryKind::Directory {
                 self.has_root_entry = true;
@@ -121,25 +129,28 @@ impl<'a> LayerDirectory<'a> {
                 self.set_node_attributes(entry, &parent, &name)
             }
             EntryKind::CharDevice | EntryKind::BlockDevice if overlay::is_in_user_namespace() => {
-                // Containers in a user namespace cannot open device nodes either.
+                // Device nodes cannot be created in a user namespace. Containers there could not open them
+                // anyway.
                 tracing::debug!(path = %entry.path.escape_ascii(), "skipping a device node, which requires root");
                 Ok(())
             }
             EntryKind::CharDevice | EntryKind::BlockDevice | EntryKind::Fifo => {
-                let (kind, device) = match entry.kind {
-                    EntryKind::CharDevice => {
-                        (FileType::CharacterDevice, makedev(entry.device.0, entry.device.1))
-                    }
-                    EntryKind::BlockDevice => {
-                        (FileType::BlockDevice, makedev(entry.device.0, entry.device.1))
-                    }
-                    _ => (FileType::Fifo, 0),
-                };
-                mknodat(&*parent, &*name.file_name, kind, Mode::from_raw_mode(0o600), device)
-                    .map_err(|e| self.error(entry, e))?;
-                self.set_node_attributes(entry, &parent, &name)
+                self.create_special_file(entry, &parent, &name)
             }
         }
+    }
+
+    /// Creates a device node or a pipe.
+    fn create_special_file(&self, entry: &Entry, parent: &OwnedFd, name: &EntryName) -> UnpackResult<()> {
+        let (major, minor) = entry.device;
+        let (kind, device) = match entry.kind {
+            EntryKind::CharDevice => (FileType::CharacterDevice, makedev(major, minor)),
+            EntryKind::BlockDevice => (FileType::BlockDevice, makedev(major, minor)),
+            _ => (FileType::Fifo, 0),
+        };
+        mknodat(parent, &*name.file_name, kind, Mode::from_raw_mode(0o600), device)
+            .map_err(|e| self.error(entry, e))?;
+        self.set_node_attributes(entry, parent, name)
     }
 
     /// Sets the remaining extended attributes and the times of directories. If the archive has no entry for
@@ -192,7 +203,8 @@ impl<'a> LayerDirectory<'a> {
             Err(e) => return Err(self.error(entry, e)),
         }
         self.set_directory_attributes(&path, entry)?;
-        // The whiteout has hidden the contents of the layers below, so the directory must hide them too.
+        // An earlier entry has deleted this name, and this entry creates it anew. The contents of the layers
+        // below must stay hidden, so the new directory becomes opaque.
         if replaced_whiteout { self.make_opaque(&path, entry) } else { Ok(()) }
     }
 
@@ -204,24 +216,26 @@ impl<'a> LayerDirectory<'a> {
         archive: &mut ArchiveReader<R>,
     ) -> UnpackResult<()> {
         let file = create_new(parent, &name.file_name).map_err(|e| self.error(entry, e))?;
-        let mut end = 0;
+        let mut written_until = 0;
         let mut buffer = std::mem::take(&mut self.buffer);
         let disk_reserve = &mut self.disk_reserve;
         let copied = archive.copy_data(&entry.segments, &mut buffer, |offset, bytes| {
-            end = offset + bytes.len() as u64;
+            written_until = offset + bytes.len() as u64;
             disk_reserve.check(&file, bytes.len())?;
             file.write_all_at(bytes, offset)
         });
         self.buffer = buffer;
         copied?.context("write to", self.path)?;
-        // The file may end with a hole.
-        if end < entry.size {
+        // The file may end with a hole, for which the archive contains no data.
+        if written_until < entry.size {
             ftruncate(&file, entry.size).map_err(|e| self.error(entry, e))?;
         }
         self.set_attributes(entry, &file)?;
         futimens(&file, &build_timestamps(entry)).map_err(|e| self.error(entry, e))
     }
 
+    /// Creates a hard link to a file of this layer. If the target is only in a layer below, it is copied
+    /// instead.
     fn create_hard_link(&mut self, entry: &Entry, parent: &OwnedFd, name: &EntryName) -> UnpackResult<()> {
         let invalid = |reason: &str| UnpackError::entry(&entry.path, format!("hard link: {reason}"));
         let target = split_name(&entry.link).map_err(invalid)?;
@@ -245,12 +259,13 @@ impl<'a> LayerDirectory<'a> {
         }
     }
 
-    /// Copies a file of a lower layer that this layer has a hard link to, as overlayfs does.
+    /// Copies `source`, a file of a lower layer, to the name of the hard link `entry`, with its attributes.
     fn copy_up(&self, entry: &Entry, source: &File, parent: &OwnedFd, name: &EntryName) -> UnpackResult<()> {
         let failed = |e| self.error(entry, e);
         let stat = fstat(source).map_err(failed)?;
         let mut copy = create_new(parent, &name.file_name).map_err(failed)?;
-        io::copy(&mut { source }, &mut copy).context("write to", self.path)?;
+        let mut reader = source;
+        io::copy(&mut reader, &mut copy).context("write to", self.path)?;
         fchown(&copy, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid))).map_err(failed)?;
         fchmod(&copy, Mode::from_raw_mode(stat.st_mode & 0o7777)).map_err(failed)?;
         let attributes = read_extended_attributes(source).map_err(failed)?;
@@ -259,8 +274,9 @@ impl<'a> LayerDirectory<'a> {
         futimens(&copy, &Timestamps { last_access: modified, last_modification: modified }).map_err(failed)
     }
 
-    /// Removes an existing file with the entry's name, unless both are directories. Returns whether the
-    /// removed file was a whiteout, which overlayfs stores as a character device with the number 0.
+    /// Removes what an earlier entry has created under this entry's name, unless both are directories.
+    /// Returns true if the removed file was a whiteout that hid something: a character device with the number
+    /// 0, in a layer that has layers below it.
     fn remove_existing(&mut self, entry: &Entry, parent: &OwnedFd, name: &EntryName) -> UnpackResult<bool> {
         let Some(stat) = stat_entry(parent, &name.file_name).map_err(|e| self.error(entry, e))? else {
             return Ok(false);
@@ -269,7 +285,7 @@ impl<'a> LayerDirectory<'a> {
         if is_directory && entry.kind == EntryKind::Directory {
             return Ok(false);
         }
-        // The file may be the last entry's directory, or a link in its path.
+        // The cached directory becomes invalid if the removed file is that directory, or lies on its path.
         self.last_directory = None;
         if is_directory {
             // This path refers to the open parent directory.
@@ -297,7 +313,8 @@ impl<'a> LayerDirectory<'a> {
         {
             return Ok(directory.clone());
         }
-        // Find the deepest existing parent, then create the missing directories below it.
+        // Go up until a directory exists: `a/b/c`, `a/b`, `a`, and last the root. `path[..end]` is then the
+        // existing part of the path.
         let mut end = path.len();
         let mut directory = loop {
             if end == 0 {
@@ -309,6 +326,7 @@ impl<'a> LayerDirectory<'a> {
                 Err(e) => return Err(self.parent_error(entry, e)),
             }
         };
+        // Go down again, and create one missing component, `path[start..end]`, at a time.
         while end < path.len() {
             let start = if end == 0 { 0 } else { end + 1 };
             end = path[start..].iter().position(|b| *b == b'/').map_or(path.len(), |n| start + n);
@@ -324,6 +342,7 @@ impl<'a> LayerDirectory<'a> {
 
     fn parent_error(&self, entry: &[u8], e: Errno) -> UnpackError {
         match e {
+            // The path could not be opened, but `mkdirat` finds its name in use. So it is a dangling link.
             Errno::EXIST => {
                 UnpackError::entry(entry, "the parent is a symbolic link without an existing target")
             }

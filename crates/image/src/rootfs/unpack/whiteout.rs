@@ -1,4 +1,9 @@
 //! Converts whiteouts, the entries of a layer that delete files of the layers below, to overlayfs's format.
+//!
+//! | entry in the archive | meaning | result in the layer's directory |
+//! |---|---|---|
+//! | `dir/.wh.NAME` | `dir/NAME` is deleted | a character device `dir/NAME` with the number 0 |
+//! | `dir/.wh..wh..opq` | `dir` is *opaque*: its lower contents are hidden | an extended attribute of `dir` |
 
 use std::os::fd::OwnedFd;
 
@@ -17,11 +22,12 @@ use crate::rootfs::unpack::name::{EntryName, join_name};
 pub(super) const PREFIX: &[u8] = b".wh.";
 /// Name of the entry that hides everything in its directory in the layers below.
 pub(super) const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Name prefix of other files that aufs creates.
+/// Name prefix of the internal files of aufs, a former storage driver of Docker. They are ignored.
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 
 impl LayerDirectory<'_> {
-    /// Applies a whiteout entry that hides the file `hidden` in its directory.
+    /// Applies an entry whose file name starts with `.wh.`. `hidden` is the rest of that name. A layer
+    /// without layers below has nothing to hide, so it gets no marks.
     pub(super) fn apply_whiteout(
         &mut self,
         entry: &Entry,
@@ -31,7 +37,7 @@ impl LayerDirectory<'_> {
         if name.file_name == OPAQUE {
             self.open_or_create_directory(&name.directory, &entry.path)?;
             if name.directory.is_empty() {
-                // `hide_lower_roots` follows after the last entry.
+                // The root cannot be marked. `LayerDirectory::finish` calls `hide_lower_roots` instead.
                 self.root_is_opaque = true;
                 return Ok(());
             }
@@ -48,7 +54,9 @@ impl LayerDirectory<'_> {
         }
         let parent = self.open_or_create_directory(&name.directory, &entry.path)?;
         match stat_entry(&parent, hidden) {
-            // A whiteout only applies to the layers below; files of this layer remain.
+            // This layer has the name too. A whiteout only applies to the layers below, so the file remains.
+            // A directory would be merged with theirs, so it becomes opaque. Any other file hides theirs by
+            // itself.
             Ok(Some(stat)) if file_type(&stat) == FileType::Directory => {
                 self.make_opaque(&join_name(&name.directory, hidden), entry)
             }
@@ -78,6 +86,7 @@ impl LayerDirectory<'_> {
                 if matches!(name, b"." | b"..") {
                     continue;
                 }
+                // The same three cases as for a whiteout entry with this name.
                 match stat_entry(&self.root, name)? {
                     None => create_whiteout(&self.root, name)?,
                     Some(stat) if file_type(&stat) == FileType::Directory => self.set_opaque(name)?,

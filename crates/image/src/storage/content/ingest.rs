@@ -28,11 +28,23 @@ use crate::storage::content::writer::{BlobWriter, create_early_exit_error};
 /// Maximum number of received chunks that wait to be written to disk.
 const QUEUE_LENGTH: usize = 8;
 
+/// Message to the writer thread.
 enum Command {
+    /// Append these bytes.
     Data(Bytes),
+    /// Drop all bytes, and start again at offset 0.
     Reset,
+    /// Verify the blob, move it into the store, and exit.
     Commit,
+    /// Delete the file, and exit.
     Discard,
+}
+
+/// How the writer thread has ended, if not with an error.
+enum WriterExit {
+    Committed,
+    /// The blob was discarded, or the `Ingest` was stopped or dropped.
+    Stopped,
 }
 
 /// Progress of a blob's writer, shared with its readers.
@@ -85,14 +97,13 @@ impl Drop for FinishOnDrop {
 }
 
 /// Executes commands until the blob is committed or discarded, or the sender of the commands is dropped.
-/// Returns whether the blob was committed.
 fn run_writer(
     mut writer: BlobWriter,
     digest: &Digest,
     size: u64,
     mut commands: mpsc::Receiver<Command>,
     progress: &SharedProgress,
-) -> Result<bool, ContentError> {
+) -> Result<WriterExit, ContentError> {
     while let Some(command) = commands.blocking_recv() {
         match command {
             Command::Data(bytes) => {
@@ -113,24 +124,26 @@ fn run_writer(
             Command::Commit => {
                 writer.commit(Some(digest), Some(size))?;
                 progress.change(|state| state.status = WriterStatus::Committed);
-                return Ok(true);
+                return Ok(WriterExit::Committed);
             }
             Command::Discard => {
                 writer.discard();
-                return Ok(false);
+                return Ok(WriterExit::Stopped);
             }
         }
     }
     // Dropping `writer` keeps a download that can be resumed.
-    Ok(false)
+    Ok(WriterExit::Stopped)
 }
 
 /// Async writer of a blob. Dropping it stops the writer.
 pub struct Ingest {
+    /// Commands for the writer thread. Setting this to `None` closes the channel, which ends the thread.
     queue: Option<mpsc::Sender<Command>>,
-    /// `None` once the result was returned.
-    task: Option<JoinHandle<Result<bool, ContentError>>>,
+    /// Writer thread, or `None` once its result was taken.
+    task: Option<JoinHandle<Result<WriterExit, ContentError>>>,
     progress: Arc<SharedProgress>,
+    /// Temporary file, for readers. `None` if it could not be opened.
     file: Option<Arc<File>>,
     digest: Digest,
     /// Expected size of the blob in bytes.
@@ -139,7 +152,8 @@ pub struct Ingest {
 }
 
 impl Ingest {
-    /// Starts the writer thread. If `writer` is an error, the first call of another method returns it.
+    /// Starts the writer thread. If `writer` is an error, the thread exits at once, and a later write or the
+    /// commit returns that error.
     pub(super) fn start(digest: Digest, size: u64, writer: Result<BlobWriter, ContentError>) -> Self {
         let (queue, commands) = mpsc::channel(QUEUE_LENGTH);
         let progress = Arc::new(SharedProgress::default());
@@ -162,6 +176,7 @@ impl Ingest {
     }
 
     /// Returns a reader that starts at the beginning of the blob and waits for data that is not yet received.
+    /// Returns `None` if the blob's file could not be opened.
     pub(crate) fn reader(&self) -> Option<PartialBlobReader> {
         let file = self.file.clone()?;
         let restarts = self.progress.state.lock().restarts;
@@ -219,11 +234,12 @@ impl Ingest {
     async fn send(&mut self, command: Command) -> Result<(), ContentError> {
         match &self.queue {
             Some(queue) if queue.send(command).await.is_ok() => Ok(()),
+            // The writer thread has exited, and its result says why.
             _ => self.wait_for_result().await,
         }
     }
 
-    /// Returns the writer's result. Before a commit, the writer only exits with an error.
+    /// Waits for the writer thread to exit. Succeeds only if it has committed the blob.
     async fn wait_for_result(&mut self) -> Result<(), ContentError> {
         self.queue = None;
         let outcome = match self.task.take() {
@@ -231,17 +247,18 @@ impl Ingest {
             None => None,
         };
         match outcome {
-            Some(Ok(true)) => Ok(()),
+            Some(Ok(WriterExit::Committed)) => Ok(()),
             Some(Err(e)) => Err(e),
-            Some(Ok(false)) | None => {
+            // `None` means that the thread has panicked, or that its result was taken before.
+            Some(Ok(WriterExit::Stopped)) | None => {
                 Err(FsError::new("write", Path::new("a blob"), create_early_exit_error()).into())
             }
         }
     }
 }
 
-/// Reader of a blob that is still being written. The end of the data is reported as an error if the blob is
-/// not committed.
+/// Reader of a blob that is still being written. A read blocks until there is data. It returns the end of the
+/// file only after the blob is committed, and an error if the writer ends in any other way.
 #[derive(Clone)]
 pub(crate) struct PartialBlobReader {
     progress: Arc<SharedProgress>,
@@ -252,7 +269,8 @@ pub(crate) struct PartialBlobReader {
 }
 
 impl PartialBlobReader {
-    /// Returns a reader of the data since the last restart that begins at `offset`.
+    /// Moves the reader to `offset`. It then reads the writer's current attempt, so earlier restarts do not
+    /// make it fail.
     pub(crate) fn open_at(self, offset: u64) -> Self {
         let restarts = self.progress.state.lock().restarts;
         PartialBlobReader { offset, restarts, ..self }

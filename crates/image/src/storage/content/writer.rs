@@ -1,5 +1,9 @@
 //! Writes a blob. The data goes to a temporary file, which becomes a blob only when it is complete and
 //! verified.
+//!
+//! If the digest is known in advance, as for a download, the file is named after it. Such a *partial
+//! download* is kept after a failure, so that a later attempt can resume it. A writer holds an exclusive
+//! `flock` on its file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -84,13 +88,13 @@ impl BlobWriter {
         let file = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = file.context("open", &path)?;
         let is_locked = flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
-        // The previous holder of the lock may have committed the file as a blob.
-        let is_current = || {
-            let opened = file.metadata();
-            let current = fs::metadata(&path);
-            matches!((opened, current), (Ok(a), Ok(b)) if (a.dev(), a.ino()) == (b.dev(), b.ino()))
+        // Between the open and the lock, the previous writer may have renamed the file into the store. It is
+        // then a finished blob, and must not be written to.
+        let is_still_at_path = || {
+            let (Ok(opened), Ok(at_path)) = (file.metadata(), fs::metadata(&path)) else { return false };
+            (opened.dev(), opened.ino()) == (at_path.dev(), at_path.ino())
         };
-        if !is_locked || !is_current() {
+        if !is_locked || !is_still_at_path() {
             return BlobWriter::create(store, digest.hasher());
         }
         let temporary = TemporaryFile { file: Arc::new(file), path, keep_on_drop: true };
@@ -162,8 +166,10 @@ impl BlobWriter {
     }
 
     /// Verifies the expected digest and size, if given, and makes the blob visible. Returns its digest and
-    /// size. The blob survives a crash of this process. It survives a power failure only after
-    /// [`ContentStore::sync`]; until then the next start after a power failure verifies it.
+    /// size. If the verification fails, the data is removed.
+    ///
+    /// The blob is not synced to disk until [`ContentStore::sync`]. If the power fails before that, the next
+    /// start verifies the blob.
     pub fn commit(
         mut self,
         expected: Option<&Digest>,
@@ -183,9 +189,11 @@ impl BlobWriter {
             });
         }
         if let Some(expected) = expected {
+            // `Digest::expect` returns an error if the digests differ.
             expected.expect(actual)?;
         }
         let path = self.store.path(&actual);
+        // The blob enters the journal of unsynced files before it becomes visible.
         self.store.unsynced.add(&build_partial_name(&actual))?;
         fs::rename(&self.temporary.path, &path).context("write", &path)?;
         // The file has become a blob. Its temporary path may already belong to another writer, so it is not
@@ -195,7 +203,8 @@ impl BlobWriter {
     }
 }
 
-/// Returns the file name of a partial download. The journal of unsynced blobs uses the same names.
+/// Returns the file name of a partial download, such as `sha256-HEX`. The journal of unsynced blobs uses the
+/// same names.
 pub(super) fn build_partial_name(digest: &Digest) -> String {
     format!("{}-{}", digest.algorithm(), digest.hex())
 }
