@@ -192,10 +192,11 @@ impl Tokens {
         let find_challenge = |scheme: &str| challenges.iter().find(|c| c.scheme.eq_ignore_ascii_case(scheme));
         let (authorization, lifetime) = if let Some(bearer) = find_challenge("Bearer") {
             fetch_token(client, name, access, credentials, bearer, allow_plain_http).await?
-        } else if find_challenge("Basic").is_some() && let Some(credentials) = credentials
-    // An identity token is only valid at a token server.
+        } else if find_challenge("Basic").is_some()
+            && let Some(credentials) = credentials
             && credentials.identity_token().is_none()
         {
+            // Only a password can be sent in this way, because an identity token is meant for a token server.
             // These credentials do not expire. They are cached for a while, so that most requests need no
             // challenge.
             (Authorization::Basic(credentials.clone()), Duration::from_secs(300))
