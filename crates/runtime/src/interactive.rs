@@ -14,8 +14,9 @@ pub type Input = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 /// Reads the output of a process.
 pub type Output = Box<dyn AsyncRead + Send + Sync + Unpin>;
 
-/// Streams of a process. Buffers are bounded: a command whose output is not read blocks. A container's first
-/// process blocks only if the client owns the container, see `AttachOptions::owner`.
+/// Streams of a process. Their buffers are bounded, so a command blocks while its output is not read. A
+/// container's first process blocks only for a client that attached with `AttachOptions::owner`. Other
+/// clients miss the output that they do not read in time.
 pub struct Streams {
     /// Input, if requested. Dropping it closes the process's input, except with a terminal.
     pub input: Option<Input>,
@@ -23,8 +24,8 @@ pub struct Streams {
     pub output: Option<Output>,
     /// Standard error; `None` with a terminal.
     pub error: Option<Output>,
-    /// The output ends after the last byte of the container. Otherwise it may stay open after the process has
-    /// exited, because child processes still hold it.
+    /// If `true`, the output streams end after the container's last byte, so a reader can wait for their end.
+    /// If `false`, they may stay open after the process has exited, because its children still hold them.
     pub has_complete_output: bool,
     /// Process that the streams belong to.
     pub process: Arc<dyn Process>,

@@ -28,10 +28,11 @@ pub(crate) const STARTED: &str = "started.json";
 pub(crate) const EXIT: &str = "exit.json";
 /// Request to stop the container, see [`StopRecord`].
 pub(crate) const STOP: &str = "stop.json";
-/// Empty file that exists from before the signal to stop. [`STOP`] is written after it, when the program may
-/// have ended.
+/// Empty file that the agent creates before it sends the stop signal. It tells the shim that an exit was
+/// requested. [`STOP`] cannot do that, because it is written after the signal, when the process may have
+/// ended already.
 pub(crate) const STOPPING: &str = "stopping";
-/// Reason why the container could not be created, or not removed completely after its exit.
+/// Reason why the container could not be created, or could not be removed completely after its exit.
 pub(crate) const ERROR: &str = "error";
 /// File that is locked while CRIU saves the container. CRIU inherits the lock, so it outlives the agent.
 pub(crate) const CHECKPOINT_LOCK: &str = "checkpoint.lock";
@@ -40,7 +41,8 @@ pub(crate) const RUNTIME_LOG: &str = "runtime.log";
 /// File to which an external OCI runtime writes the pid of the container.
 pub(crate) const RUNTIME_PID: &str = "runtime.pid";
 
-/// Settings of a shim.
+/// Settings of a shim. The *embedded runtime* is libcontainer, which is linked into the shim. The shim itself
+/// applies the settings that libcontainer lacks, so many fields are only for that runtime.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ShimConfig {
     pub(crate) id: String,
@@ -88,14 +90,16 @@ pub(crate) struct ShimConfig {
     pub(crate) propagations: Vec<(PathBuf, String)>,
     /// Files that the embedded runtime writes before it starts the command, with their content.
     pub(crate) limit_files: Vec<(PathBuf, String)>,
-    /// Bundle of another container, if this shim only supervises a command in it. [`CONFIG`] then describes
-    /// the process.
+    /// Set if this shim supervises no container, but one command that runs in another shim's container. It is
+    /// the bundle of that container. [`CONFIG`] then describes only the command's process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) command_in: Option<PathBuf>,
-    /// Checkpoint whose processes the container gets instead of its command.
+    /// Checkpoint to restore. The container then continues the saved processes instead of running its
+    /// command.
     #[serde(default)]
     pub(crate) restore: Option<RestoreConfig>,
-    /// Mounts that the embedded runtime sees while it creates the container; all of the machine if absent.
+    /// Mounts that the embedded runtime sees while it creates the container. If absent, it sees all mounts of
+    /// the machine.
     #[serde(default)]
     pub(crate) mount_view: Option<MountView>,
     /// Lease without which the container must not run.
@@ -103,7 +107,8 @@ pub(crate) struct ShimConfig {
     pub(crate) lease: Option<crate::lease::Lease>,
 }
 
-/// Part of the machine's mounts.
+/// Selection of the machine's mounts. The embedded runtime creates the container in a mount namespace that
+/// has only these (`shim/mount_view.rs`).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MountView {
     /// Empty mount namespace, which the agent keeps open.
@@ -118,7 +123,8 @@ pub(crate) struct RestoreConfig {
     /// Path of the program CRIU.
     pub(crate) criu: PathBuf,
     pub(crate) directory: PathBuf,
-    /// For a move: the start time on the old node, in nanoseconds since 1970.
+    /// Set if the checkpoint is part of a live move from another node: the time at which the container
+    /// started on that node, in nanoseconds since 1970.
     pub(crate) moved: Option<u64>,
     /// Directories that the container's cgroup may have, one in each hierarchy.
     pub(crate) cgroups: Vec<PathBuf>,
@@ -207,17 +213,20 @@ pub(crate) enum Request {
     Signal { signal: i32 },
     /// Returns `Exited` once the container has exited.
     Wait,
-    /// Attaches the client. Descriptors for output, error output and optionally input are sent with the
-    /// request. Returns `Running`. The client stays attached while the connection is open; a byte that the
-    /// client sends over it announces that the client will detach, which leaves the container's input open.
-    /// The fields are the fields of `api::AttachOptions`.
+    /// Attaches the client, and returns `Running`. The request comes with descriptors for output, error
+    /// output and optionally input. The fields are those of `api::AttachOptions`.
+    ///
+    /// The client stays attached while the connection is open. It sends any byte over the connection to
+    /// announce that it will detach. The container's input then stays open when the client leaves.
     Attach {
-        /// The container waits until this client reads its output, and its input ends with this client.
+        /// The client owns the container: the container blocks until this client has read its output, and its
+        /// input is closed when this client's input ends.
         owner: bool,
         /// The input stays open for other clients when this owner leaves.
         #[serde(default)]
         shares_input: bool,
-        /// Another client attaches next, for which the output waits too.
+        /// Another client attaches next. If the output is held back for a first client, it is held back for
+        /// that next client too.
         #[serde(default)]
         more_follow: bool,
     },
@@ -225,8 +234,8 @@ pub(crate) enum Request {
     Resize { rows: u16, columns: u16 },
 }
 
-/// Reply of the shim: one line of JSON. The shim sends a first reply without a request to the agent that
-/// started it.
+/// Reply of the shim: one line of JSON. The shim also sends one reply without a request: it reports the
+/// result of the start to the agent that started it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "status", rename_all = "lowercase")]
 pub(crate) enum Reply {

@@ -11,16 +11,19 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use wharf_files::{Durability, write_atomically};
 
-/// Condition for a container to run.
+/// Deadlines until which a container may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Files of [`write_deadline`]. The container is killed when any of their deadlines has passed.
+    /// Files that each hold a deadline ([`write_deadline`]). The container is killed when any of them has
+    /// passed.
     pub files: Vec<PathBuf>,
-    /// File that the shim creates when it does that.
+    /// File that the shim creates when it kills the container. The agent learns from it why the container
+    /// ended.
     pub expiry_mark: PathBuf,
 }
 
-/// Returns the time since the start of the machine. It includes sleep, and nobody can set it.
+/// Returns the time since the machine booted, including the time for which it was suspended. Unlike the wall
+/// clock, this clock cannot be set.
 #[must_use]
 pub fn read_clock() -> Duration {
     // SAFETY: the structure has only numbers.
@@ -30,8 +33,8 @@ pub fn read_clock() -> Duration {
     Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
 }
 
-/// Stores a time of [`read_clock`], or `Duration::MAX` for no limit. The file must be in a directory that a
-/// reboot empties.
+/// Stores a deadline: a time of [`read_clock`], or `Duration::MAX` for no limit. That clock starts at zero
+/// after a reboot, so the file must be in a directory that a reboot empties.
 ///
 /// # Errors
 /// If the file cannot be written.

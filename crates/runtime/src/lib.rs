@@ -11,7 +11,7 @@
 //! | `<run>/<id>/shim.sock` | client | socket on which the shim accepts requests |
 //! | `<run>/<id>/started.json` | shim | pid of the container's first process and its start time |
 //! | `<run>/<id>/exit.json` | shim | exit status; written once, atomically |
-//! | `<run>/<id>/stopping` | agent | exists from before the signal to stop |
+//! | `<run>/<id>/stopping` | agent | empty; created before the stop signal is sent |
 //! | `<run>/<id>/stop.json` | agent | request to stop the container |
 //! | `<run>/<id>/checkpoint.lock` | client | locked while CRIU saves the container |
 //! | `<run>/<id>/error` | shim | reason why the container could not be created, as text |

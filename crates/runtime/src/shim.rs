@@ -1,6 +1,7 @@
 //! Shim: a small, single-threaded process per container. It runs the OCI runtime, writes the container's
 //! output to the log, records the exit status, handles requests on a socket, and exits after the container.
-//! It does not depend on the agent. For a container with a lease, it forks a process that enforces the lease.
+//! It does not depend on the agent. If the container may run only until a deadline (`crate::lease`), the shim
+//! forks a process that kills it at that deadline.
 //!
 //! ```text
 //!             started.json            exit.json

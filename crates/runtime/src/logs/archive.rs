@@ -37,7 +37,8 @@ pub struct Block {
     length: usize,
 }
 
-/// Compresses a file. The target appears only when it is complete.
+/// Compresses a log file. The target is written under a temporary name, so it appears only when it is
+/// complete.
 ///
 /// # Errors
 /// If the source cannot be read or the target cannot be written.
@@ -56,8 +57,8 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
             break;
         }
         let summaries: Vec<_> = content.chunks(CHUNK_SIZE).map(frame::summarize).collect();
-        let lines: u64 = summaries.iter().map(|(count, _)| count).sum();
-        let first_time = summaries.iter().find_map(|(_, first)| *first).unwrap_or(0);
+        let lines: u64 = summaries.iter().map(|summary| summary.lines).sum();
+        let first_time = summaries.iter().find_map(|summary| summary.first_time).unwrap_or(0);
         let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)?;
         target.write_all(&compressed)?;
         index.extend_from_slice(&first_time.to_le_bytes());
@@ -70,7 +71,8 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
     target.write_all(&blocks.to_le_bytes())?;
     target.write_all(MAGIC)?;
     let target = target.into_inner().map_err(io::IntoInnerError::into_error)?;
-    // The caller deletes the plain file next. After a power failure, the compressed one must not be empty.
+    // The caller deletes the uncompressed file next, so this copy must be on the disk to survive a power
+    // failure.
     target.sync_data()?;
     fs::rename(temporary, to)
 }
@@ -80,15 +82,12 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
 /// # Errors
 /// If the file cannot be read or has another format.
 pub fn read_index(file: &File) -> io::Result<Vec<Block>> {
-    let length = file.metadata()?.len();
+    let file_length = file.metadata()?.len();
     let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "a compressed log file is corrupt");
     let mut footer = [0; FOOTER_SIZE];
-    let index_end = length.checked_sub(FOOTER_SIZE as u64).ok_or_else(corrupt)?;
+    let index_end = file_length.checked_sub(FOOTER_SIZE as u64).ok_or_else(corrupt)?;
     file.read_exact_at(&mut footer, index_end)?;
-    let number = |bytes: &[u8]| {
-        bytes.try_into().map(u32::from_le_bytes).ok().and_then(|n| usize::try_from(n).ok()).unwrap_or(0)
-    };
-    let count = number(&footer[..4]);
+    let count = decode_number(&footer[..4]);
     if &footer[4..] != MAGIC {
         return Err(corrupt());
     }
@@ -98,12 +97,13 @@ pub fn read_index(file: &File) -> io::Result<Vec<Block>> {
     let mut index = vec![0; index_size];
     file.read_exact_at(&mut index, index_start)?;
     let mut blocks = Vec::with_capacity(count);
+    // The blocks follow each other from the start of the file, so the index does not store their offsets.
     let mut offset = 0;
     for entry in index.chunks_exact(INDEX_ENTRY_SIZE) {
         let first_time = entry[..8].try_into().map(u64::from_le_bytes).unwrap_or(0);
-        let lines = number(&entry[8..12]);
-        let compressed_length = number(&entry[12..16]);
-        let length = number(&entry[16..]);
+        let lines = decode_number(&entry[8..12]);
+        let compressed_length = decode_number(&entry[12..16]);
+        let length = decode_number(&entry[16..]);
         let end = offset + compressed_length as u64;
         if end > index_start || length > CHUNK_SIZE * CHUNKS_PER_BLOCK {
             return Err(corrupt());
@@ -112,6 +112,11 @@ pub fn read_index(file: &File) -> io::Result<Vec<Block>> {
         offset = end;
     }
     Ok(blocks)
+}
+
+/// Decodes a little-endian number of four bytes.
+fn decode_number(bytes: &[u8]) -> usize {
+    bytes.try_into().map(u32::from_le_bytes).ok().and_then(|n| usize::try_from(n).ok()).unwrap_or(0)
 }
 
 /// Reads and decompresses the chunks of a block.

@@ -29,6 +29,7 @@ pub struct Start {
 pub struct Cursor {
     dir: PathBuf,
     start: Start,
+    /// `None` until the directory has a log file, whose name reveals the format.
     format: Option<Format>,
 }
 
@@ -67,6 +68,9 @@ impl Cursor {
         }
     }
 
+    /// Detects the format from the names in the directory, and opens a cursor for it. Returns `None` if there
+    /// is no log file yet. Fails if the shim has left `ELSEWHERE_FILE`, because its driver stores no log
+    /// here.
     fn detect_format(&self) -> io::Result<Option<Format>> {
         let Some(entries) = if_exists(fs::read_dir(&self.dir))? else { return Ok(None) };
         for entry in entries {

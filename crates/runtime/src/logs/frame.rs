@@ -4,7 +4,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 4 | length of the rest of the frame, little-endian; 0 if the rest of the chunk is empty |
-//! | 1 | bit 0: standard error; bit 1: continues in the next frame or has no line feed; bit 2: continues the last one |
+//! | 1 | bit 0: standard error; bit 1: continues in the next frame or has no line feed; bit 2: continues the previous frame |
 //! | 8 | nanoseconds since 1970, little-endian |
 //! | ... | the line without its line feed, or up to [`MAX_PIECE_SIZE`] bytes of it |
 //!
@@ -21,6 +21,9 @@ pub const CHUNK_SIZE: usize = 64 << 10;
 /// Length of a frame's header in bytes.
 pub const HEADER_SIZE: usize = 4 + 1 + 8;
 
+/// Length of the first field of a header in bytes. The length in that field does not count the field itself.
+const LENGTH_FIELD_SIZE: usize = 4;
+
 /// Flag of frames from standard error.
 const STDERR: u8 = 1;
 /// Flag of frames whose line continues in the next frame or ends without a line feed.
@@ -31,23 +34,24 @@ const CONTINUES: u8 = 4;
 /// Appends a line as one or more frames. Fills up the current chunk if a frame does not fit into it.
 /// `file_offset` is the file position of the first appended byte, and `time` is in nanoseconds since 1970.
 pub fn encode(out: &mut Vec<u8>, file_offset: u64, stream: Stream, line: &[u8], time: u64) {
-    let start = out.len();
-    let (mut rest, last_flags) = match line.strip_suffix(b"\n") {
-        Some(whole) => (whole, 0),
-        None => (line, PARTIAL),
+    let length_before = out.len();
+    let (mut rest, has_line_feed) = match line.strip_suffix(b"\n") {
+        Some(content) => (content, true),
+        None => (line, false),
     };
-    let stream = if stream == Stream::Stderr { STDERR } else { 0 };
-    let mut continues = 0;
+    let stream_flag = if stream == Stream::Stderr { STDERR } else { 0 };
+    let mut continues_flag = 0;
     loop {
         let (piece, after) = rest.split_at(rest.len().min(MAX_PIECE_SIZE));
-        let partial = if after.is_empty() { last_flags } else { PARTIAL };
-        let position = file_offset + (out.len() - start) as u64;
-        append_frame(out, position, stream | partial | continues, piece, time);
+        let ends_line = after.is_empty() && has_line_feed;
+        let partial_flag = if ends_line { 0 } else { PARTIAL };
+        let frame_offset = file_offset + (out.len() - length_before) as u64;
+        append_frame(out, frame_offset, stream_flag | partial_flag | continues_flag, piece, time);
         if after.is_empty() {
             return;
         }
         rest = after;
-        continues = CONTINUES;
+        continues_flag = CONTINUES;
     }
 }
 
@@ -58,7 +62,7 @@ fn append_frame(out: &mut Vec<u8>, file_offset: u64, flags: u8, piece: &[u8], ti
     if used + HEADER_SIZE + piece.len() > CHUNK_SIZE {
         out.resize(out.len() + CHUNK_SIZE - used, 0);
     }
-    let length = u32::try_from(HEADER_SIZE - 4 + piece.len()).unwrap_or(0);
+    let length = u32::try_from(HEADER_SIZE - LENGTH_FIELD_SIZE + piece.len()).unwrap_or(0);
     out.extend_from_slice(&length.to_le_bytes());
     out.push(flags);
     out.extend_from_slice(&time.to_le_bytes());
@@ -84,17 +88,22 @@ pub fn decode(chunk: &[u8], position: usize) -> DecodeResult {
     }
     let Some(length) = read_array::<4>(chunk, position) else { return DecodeResult::Incomplete };
     let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-    // A length of 0 marks the end of the chunk. Invalid data is skipped up to the next chunk, which begins
-    // with a frame.
-    if !(HEADER_SIZE - 4..=HEADER_SIZE - 4 + MAX_PIECE_SIZE).contains(&length)
-        || position + 4 + length > CHUNK_SIZE
-    {
+    let min_length = HEADER_SIZE - LENGTH_FIELD_SIZE;
+    // A length of 0 marks the end of the chunk. Invalid data is treated the same way, so that reading
+    // continues at the next chunk, which always begins with a frame.
+    if !(min_length..=min_length + MAX_PIECE_SIZE).contains(&length) {
         return DecodeResult::End;
     }
-    let (Some(flags), Some(time)) = (chunk.get(position + 4), read_array::<8>(chunk, position + 5)) else {
+    let flags_position = position + LENGTH_FIELD_SIZE;
+    let frame_end = flags_position + length;
+    if frame_end > CHUNK_SIZE {
+        return DecodeResult::End;
+    }
+    let (Some(flags), Some(time)) = (chunk.get(flags_position), read_array::<8>(chunk, flags_position + 1))
+    else {
         return DecodeResult::Incomplete;
     };
-    let Some(line) = chunk.get(position + HEADER_SIZE..position + 4 + length) else {
+    let Some(line) = chunk.get(position + HEADER_SIZE..frame_end) else {
         return DecodeResult::Incomplete;
     };
     let stream = if flags & STDERR != 0 { Stream::Stderr } else { Stream::Stdout };
@@ -105,7 +114,7 @@ pub fn decode(chunk: &[u8], position: usize) -> DecodeResult {
         partial: flags & PARTIAL != 0,
         continues: flags & CONTINUES != 0,
     };
-    DecodeResult::Entry(entry, position + 4 + length)
+    DecodeResult::Entry(entry, frame_end)
 }
 
 fn read_array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> {
@@ -118,28 +127,41 @@ fn read_array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> 
 /// # Errors
 /// If the file cannot be read.
 pub fn complete_length(file: &File, size: u64) -> io::Result<u64> {
-    let last_chunk = size.saturating_sub(1) / CHUNK_SIZE as u64 * CHUNK_SIZE as u64;
-    let mut chunk = vec![0; usize::try_from(size - last_chunk).unwrap_or(CHUNK_SIZE)];
-    file.read_exact_at(&mut chunk, last_chunk)?;
+    // Rounds the position of the last byte down to a chunk boundary. Only this chunk can be incomplete.
+    let last_chunk_start = size.saturating_sub(1) / CHUNK_SIZE as u64 * CHUNK_SIZE as u64;
+    let mut chunk = vec![0; usize::try_from(size - last_chunk_start).unwrap_or(CHUNK_SIZE)];
+    file.read_exact_at(&mut chunk, last_chunk_start)?;
     let mut end = 0;
     while let DecodeResult::Entry(_, next) = decode(&chunk, end) {
         end = next;
     }
-    Ok(last_chunk + end as u64)
+    Ok(last_chunk_start + end as u64)
 }
 
-/// Returns the number of lines that begin in a chunk, and the time of its first entry.
+/// What readers need to know about a range of frames to find a time or the last lines of a log.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Summary {
+    /// Number of lines that begin in the range.
+    pub lines: u64,
+    /// Time of the first entry, in nanoseconds since 1970. `None` if the range has no entry.
+    pub first_time: Option<u64>,
+}
+
+/// Returns the summary of a chunk.
 #[must_use]
-pub fn summarize(chunk: &[u8]) -> (u64, Option<u64>) {
+pub fn summarize(chunk: &[u8]) -> Summary {
     let mut position = 0;
-    let mut count = 0;
-    let mut first = None;
+    let mut summary = Summary::default();
     while let DecodeResult::Entry(entry, next) = decode(chunk, position) {
-        first = first.or(Some(entry.at));
-        count += u64::from(!entry.continues);
+        if summary.first_time.is_none() {
+            summary.first_time = Some(entry.at);
+        }
+        if !entry.continues {
+            summary.lines += 1;
+        }
         position = next;
     }
-    (count, first)
+    summary
 }
 
 #[cfg(test)]

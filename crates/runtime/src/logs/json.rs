@@ -107,15 +107,22 @@ pub fn complete_length(file: &File, size: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Returns the start of the last `lines` lines of a file and their number, which is lower if the file has
-/// fewer lines. Reads the file from its end.
+/// Result of [`find_last_lines`].
+pub struct LastLines {
+    /// File position at which the first of these lines begins.
+    pub start: u64,
+    /// Number of lines. It is lower than requested if the file has fewer lines.
+    pub count: u64,
+}
+
+/// Finds the last `lines` lines of a file. Reads the file backwards, block by block, and counts line feeds.
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn find_last_lines(file: &File, lines: u64) -> io::Result<(u64, u64)> {
+pub fn find_last_lines(file: &File, lines: u64) -> io::Result<LastLines> {
     let end = file.metadata()?.len();
     if lines == 0 {
-        return Ok((end, 0));
+        return Ok(LastLines { start: end, count: 0 });
     }
     let mut block = vec![0; BLOCK_SIZE];
     let mut position = end;
@@ -126,19 +133,19 @@ pub fn find_last_lines(file: &File, lines: u64) -> io::Result<(u64, u64)> {
         let bytes = &mut block[..size];
         file.read_exact_at(bytes, position)?;
         for (index, _) in bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            let after = position + index as u64 + 1;
+            let line_start = position + index as u64 + 1;
             // No line begins after the last line feed of the file.
-            if after == end {
+            if line_start == end {
                 continue;
             }
             found += 1;
             if found == lines {
-                return Ok((after, lines));
+                return Ok(LastLines { start: line_start, count: lines });
             }
         }
     }
     // The first line has no line feed before it, so it was not counted.
-    Ok((0, if end > 0 { found + 1 } else { 0 }))
+    Ok(LastLines { start: 0, count: if end > 0 { found + 1 } else { 0 } })
 }
 
 /// Returns the start of a line shortly before the first line that is not older than `since`. Uses binary
@@ -147,7 +154,8 @@ pub fn find_last_lines(file: &File, lines: u64) -> io::Result<(u64, u64)> {
 /// # Errors
 /// If the file cannot be read.
 pub fn find_time(file: &File, since: u64) -> io::Result<u64> {
-    // `low` is the start of the file or of a line that is too old. No line from `high` on is too old.
+    // Invariant: `low` is the start of the file or of a line that is older than `since`. The search never
+    // moves past the wanted line, because only such a line raises `low`.
     let mut low = 0;
     let mut high = file.metadata()?.len();
     while high - low > MIN_SEARCH_RANGE {
@@ -171,7 +179,7 @@ pub fn read_first_time(file: &File) -> io::Result<Option<u64>> {
     Ok(parse(&line).map(|entry| entry.at))
 }
 
-/// Returns the first complete line that begins after `from` and before `to`.
+/// Returns the position and the content of the first line that begins after `from` and before `to`.
 fn read_line_after(file: &File, from: u64, to: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
     let mut rest = Vec::new();
     read_line_at(file, from, &mut rest)?;
@@ -184,7 +192,8 @@ fn read_line_after(file: &File, from: u64, to: u64) -> io::Result<Option<(u64, V
     Ok(Some((line_start, line)))
 }
 
-/// Appends the bytes from `offset` up to and including the next line feed to `line`.
+/// Appends the bytes from `offset` up to and including the next line feed to `line`. Stops earlier at the
+/// end of the file, or if the line is longer than a valid one can be.
 fn read_line_at(file: &File, mut offset: u64, line: &mut Vec<u8>) -> io::Result<()> {
     // An escaped byte takes up to six bytes in JSON, and the other fields fit into one more block.
     let max_length = super::MAX_LINE * 6 + BLOCK_SIZE;
@@ -217,7 +226,7 @@ mod tests {
     }
 
     fn last(text: &str, lines: u64) -> (String, u64) {
-        let (start, found) = find_last_lines(&file(text), lines).unwrap();
+        let LastLines { start, count: found } = find_last_lines(&file(text), lines).unwrap();
         (text[usize::try_from(start).unwrap()..].to_owned(), found)
     }
 

@@ -25,6 +25,7 @@ const MAX_JSON_LINE: usize = MAX_LINE * 6 + (64 << 10);
 pub(super) struct JsonCursor {
     /// Path of the file that is being written. Rotated files have the same path with a number.
     path: PathBuf,
+    /// File that is being read. `None` while the log has no file.
     current: Option<BufReader<File>>,
     /// Files after the current one, oldest first.
     newer: VecDeque<File>,
@@ -37,31 +38,10 @@ impl JsonCursor {
     pub(super) fn open(path: PathBuf, start: Start) -> io::Result<Self> {
         let mut files = open_files(&path)?;
         if start.since > 0 {
-            // If the second file begins before `since`, the first one is too old.
-            while let Some(second) = files.get(1)
-                && read_first_time(second)?.is_some_and(|at| at < start.since)
-            {
-                files.pop_front();
-            }
-            if let Some(first) = files.front_mut() {
-                let from = find_time(first, start.since)?;
-                first.seek(SeekFrom::Start(from))?;
-            }
+            skip_to_time(&mut files, start.since)?;
         }
-        if let Some(mut remaining) = start.tail {
-            let mut selected = VecDeque::new();
-            while let Some(mut file) = files.pop_back() {
-                let (from, found) = find_last_lines(&file, remaining)?;
-                // `since` may have chosen a later position in this file.
-                let from = from.max(file.stream_position()?);
-                file.seek(SeekFrom::Start(from))?;
-                remaining -= found;
-                selected.push_front(file);
-                if remaining == 0 {
-                    break;
-                }
-            }
-            files = selected;
+        if let Some(lines) = start.tail {
+            files = skip_to_last_lines(files, lines)?;
         }
         let current = files.pop_front().map(BufReader::new);
         Ok(JsonCursor { path, current, newer: files, partial: Vec::new() })
@@ -91,15 +71,27 @@ impl JsonCursor {
             } else if self.partial.len() > MAX_JSON_LINE {
                 // The rest of this line is skipped too, because it is not valid JSON.
                 self.partial.clear();
-            } else if count == 0 && !self.open_next_file()? {
-                break;
+            } else if count == 0 {
+                let may_have_more = self.continue_after_end()?;
+                if !may_have_more {
+                    break;
+                }
             }
         }
         Ok(entries)
     }
 
-    /// Continues with the next file at the end of a file. Returns `false` if there is none.
-    fn open_next_file(&mut self) -> io::Result<bool> {
+    /// Decides where to continue at the end of the current file. Returns `false` if there is nothing more to
+    /// read for now.
+    ///
+    /// | situation | reading continues |
+    /// |---|---|
+    /// | a newer file is open already | in that file |
+    /// | the current file was truncated | at its start |
+    /// | it is still the newest file | not now |
+    /// | it was rotated, and has unread data | at the same position |
+    /// | it was rotated, and is read completely | in the next newer file |
+    fn continue_after_end(&mut self) -> io::Result<bool> {
         if let Some(next) = self.newer.pop_front() {
             self.current = Some(BufReader::new(next));
             self.partial.clear();
@@ -123,7 +115,8 @@ impl JsonCursor {
             // A rotation is in progress, or the log is being removed.
             return Ok(false);
         }
-        // The file was written between the last read and its rotation. It does not change after that.
+        // The file may have grown between the last read and its rotation, so that data is read first. It does
+        // not change after the rotation.
         if metadata.len() > current.stream_position()? {
             return Ok(true);
         }
@@ -136,6 +129,40 @@ impl JsonCursor {
         self.partial.clear();
         Ok(self.current.is_some())
     }
+}
+
+/// Drops the files that end before `since`, and seeks the first remaining file to shortly before that time.
+fn skip_to_time(files: &mut VecDeque<File>, since: u64) -> io::Result<()> {
+    // If the second file begins before `since`, all entries of the first file are too old.
+    while let Some(second) = files.get(1)
+        && read_first_time(second)?.is_some_and(|at| at < since)
+    {
+        files.pop_front();
+    }
+    if let Some(first) = files.front_mut() {
+        let from = find_time(first, since)?;
+        first.seek(SeekFrom::Start(from))?;
+    }
+    Ok(())
+}
+
+/// Returns the files that contain the last `lines` lines, oldest first, each at the position from which it is
+/// to be read.
+fn skip_to_last_lines(mut files: VecDeque<File>, lines: u64) -> io::Result<VecDeque<File>> {
+    let mut remaining = lines;
+    let mut selected = VecDeque::new();
+    while let Some(mut file) = files.pop_back() {
+        let found = find_last_lines(&file, remaining)?;
+        // `skip_to_time` may have chosen a later position in this file.
+        let from = found.start.max(file.stream_position()?);
+        file.seek(SeekFrom::Start(from))?;
+        remaining -= found.count;
+        selected.push_front(file);
+        if remaining == 0 {
+            break;
+        }
+    }
+    Ok(selected)
 }
 
 /// Opens the files of the log and returns them oldest first. The newest is opened first, so that a concurrent

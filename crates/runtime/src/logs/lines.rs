@@ -38,18 +38,25 @@ impl LineReader {
 
     /// Returns the read parts of incomplete lines. Call it at the end of a log that is no longer written.
     pub fn take_incomplete_lines(&mut self) -> impl Iterator<Item = Entry> + use<> {
-        std::mem::take(&mut self.line_joiner).0.into_iter().flatten()
+        let LineJoiner { stdout, stderr } = std::mem::take(&mut self.line_joiner);
+        stdout.into_iter().chain(stderr)
     }
 }
 
-/// Incomplete lines of both streams.
+/// The incomplete line of each stream. The pieces of the two streams can alternate in a log.
 #[derive(Default)]
-struct LineJoiner([Option<Entry>; 2]);
+struct LineJoiner {
+    stdout: Option<Entry>,
+    stderr: Option<Entry>,
+}
 
 impl LineJoiner {
     /// Adds a piece. Returns the line if it is complete or has the largest allowed length.
     fn add(&mut self, piece: Entry) -> Option<Entry> {
-        let incomplete = &mut self.0[usize::from(piece.stream == Stream::Stderr)];
+        let incomplete = match piece.stream {
+            Stream::Stdout => &mut self.stdout,
+            Stream::Stderr => &mut self.stderr,
+        };
         let line = match incomplete.take() {
             None => piece,
             Some(mut line) => {

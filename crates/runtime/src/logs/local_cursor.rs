@@ -13,23 +13,24 @@ use wharf_files::if_exists;
 
 use super::archive::{self, Block};
 use super::cursor::{MAX_BYTES, MAX_ENTRIES, Start};
-use super::frame::{self, CHUNK_SIZE, DecodeResult};
+use super::frame::{self, CHUNK_SIZE, DecodeResult, Summary};
 use super::{Entry, compressed_file_name, parse_file_name, plain_file_name};
 
 /// Read position in the log.
 pub(super) struct LocalCursor {
     dir: PathBuf,
     /// Number of the current file.
-    number: u64,
+    file_number: u64,
     file: OpenFile,
     /// Index of the current part.
     part: usize,
     /// Number of lines beginning in the part that are still to be skipped.
-    skip: u64,
-    /// The current line is skipped. A long line consists of several entries.
+    lines_to_skip: u64,
+    /// The current line is being skipped. This is kept between entries, because a long line has several.
     is_skipping: bool,
-    /// Content of the part when it was last read, and the position of the next entry in it.
-    bytes: Vec<u8>,
+    /// Content of the current part when it was last read.
+    part_content: Vec<u8>,
+    /// Position of the next entry in `part_content`.
     offset: usize,
 }
 
@@ -40,7 +41,7 @@ struct StartPosition {
     /// Index of the part in the file.
     part: usize,
     /// Number of lines to skip that begin in the part.
-    skip: u64,
+    lines_to_skip: u64,
 }
 
 /// Open file of the log.
@@ -51,7 +52,8 @@ enum OpenFile {
 
 impl OpenFile {
     fn open(dir: &Path, number: u64) -> io::Result<Self> {
-        // The plain file is removed after the compressed file is complete.
+        // The plain file is removed only after the compressed file is complete. So in this order, a
+        // concurrent compression cannot make both attempts fail.
         match File::open(dir.join(plain_file_name(number))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let file = File::open(dir.join(compressed_file_name(number)))?;
@@ -63,7 +65,7 @@ impl OpenFile {
     }
 
     /// Returns the current number of parts.
-    fn parts(&self) -> io::Result<usize> {
+    fn count_parts(&self) -> io::Result<usize> {
         Ok(match self {
             OpenFile::Plain(file) => {
                 usize::try_from(file.metadata()?.len().div_ceil(CHUNK_SIZE as u64)).unwrap_or(usize::MAX)
@@ -95,11 +97,12 @@ impl OpenFile {
     }
 
     /// Returns the number of lines that begin in a part, and the time of its first entry.
-    fn summarize(&self, part: usize) -> io::Result<(u64, Option<u64>)> {
+    fn summarize(&self, part: usize) -> io::Result<Summary> {
         match self {
-            OpenFile::Compressed(_, blocks) => {
-                Ok(blocks.get(part).map_or((0, None), |block| (block.lines, Some(block.first_time))))
-            }
+            OpenFile::Compressed(_, blocks) => Ok(match blocks.get(part) {
+                Some(block) => Summary { lines: block.lines, first_time: Some(block.first_time) },
+                None => Summary::default(),
+            }),
             OpenFile::Plain(_) => Ok(frame::summarize(&self.read(part)?)),
         }
     }
@@ -108,10 +111,10 @@ impl OpenFile {
     /// search.
     fn find_part(&self, since: u64) -> io::Result<usize> {
         let mut low = 0;
-        let mut high = self.parts()?;
+        let mut high = self.count_parts()?;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            match self.summarize(middle)?.1 {
+            match self.summarize(middle)?.first_time {
                 Some(first) if first < since => low = middle,
                 _ => high = middle,
             }
@@ -124,35 +127,31 @@ impl LocalCursor {
     /// Opens the log at its beginning or at `start`. The first entries may be older than `start.since`.
     pub(super) fn open(dir: &Path, start: Start) -> io::Result<Self> {
         let file_numbers = list_file_numbers(dir)?;
-        let first = file_numbers.first().copied().unwrap_or(1);
-        let mut position = StartPosition { file_number: first, part: 0, skip: 0 };
-        if start.since > 0 {
-            for number in file_numbers.iter().rev() {
-                // If rotation has removed this file meanwhile, it has removed all older ones too.
-                let Some(file) = if_exists(OpenFile::open(dir, *number))? else { break };
-                let part = file.find_part(start.since)?;
-                position = StartPosition { file_number: *number, part, skip: 0 };
-                // Older files end before this one begins.
-                if file.summarize(0)?.1.is_some_and(|at| at < start.since) {
-                    break;
-                }
-            }
+        // Files are numbered from 1.
+        let oldest = file_numbers.first().copied().unwrap_or(1);
+        let mut position = StartPosition { file_number: oldest, part: 0, lines_to_skip: 0 };
+        if start.since > 0
+            && let Some(by_time) = find_time(dir, &file_numbers, start.since)?
+        {
+            position = by_time;
         }
-        if let Some(tail) = start.tail {
-            position = position.max(find_last_lines(dir, &file_numbers, tail)?.unwrap_or(position));
+        if let Some(tail) = start.tail
+            && let Some(by_lines) = find_last_lines(dir, &file_numbers, tail)?
+        {
+            position = position.max(by_lines);
         }
-        let StartPosition { file_number, part, skip } = position;
+        let StartPosition { file_number, part, lines_to_skip } = position;
         let file = OpenFile::open(dir, file_number)?;
         // If the position is inside a line, the rest of that line is skipped.
         let is_skipping = true;
         Ok(LocalCursor {
             dir: dir.to_owned(),
-            number: file_number,
+            file_number,
             file,
             part,
-            skip,
+            lines_to_skip,
             is_skipping,
-            bytes: Vec::new(),
+            part_content: Vec::new(),
             offset: 0,
         })
     }
@@ -162,17 +161,18 @@ impl LocalCursor {
         let mut entries = Vec::new();
         let mut bytes = 0;
         while entries.len() < MAX_ENTRIES && bytes < MAX_BYTES {
-            // A part of a compressed file can contain several chunks.
+            // Frames are decoded within their chunk, and a part of a compressed file can contain several
+            // chunks. So the chunk that contains `offset` is cut out first.
             let chunk_start = self.offset / CHUNK_SIZE * CHUNK_SIZE;
-            let chunk = self.bytes.get(chunk_start..).unwrap_or_default();
+            let chunk = self.part_content.get(chunk_start..).unwrap_or_default();
             let chunk = &chunk[..chunk.len().min(CHUNK_SIZE)];
             match frame::decode(chunk, self.offset - chunk_start) {
                 DecodeResult::Entry(entry, next) => {
                     self.offset = chunk_start + next;
                     let is_new_line = !entry.continues;
                     if is_new_line {
-                        self.is_skipping = self.skip > 0;
-                        self.skip = self.skip.saturating_sub(1);
+                        self.is_skipping = self.lines_to_skip > 0;
+                        self.lines_to_skip = self.lines_to_skip.saturating_sub(1);
                     }
                     if self.is_skipping {
                         continue;
@@ -181,9 +181,13 @@ impl LocalCursor {
                     entries.push(entry);
                 }
                 DecodeResult::End => self.advance_chunk()?,
-                // The data that was read ends here, and there may be more by now.
-                DecodeResult::Incomplete if !self.read_new_data()? => break,
-                DecodeResult::Incomplete => {}
+                // `part_content` ends here, but the log may have grown since it was read.
+                DecodeResult::Incomplete => {
+                    let may_have_more = self.read_new_data()?;
+                    if !may_have_more {
+                        break;
+                    }
+                }
             }
         }
         Ok(entries)
@@ -192,42 +196,65 @@ impl LocalCursor {
     /// Continues with the next chunk of this part or with the next part.
     fn advance_chunk(&mut self) -> io::Result<()> {
         self.offset = (self.offset / CHUNK_SIZE + 1) * CHUNK_SIZE;
-        if self.offset >= self.bytes.len() {
-            self.part += 1;
-            self.offset = 0;
-            self.bytes = self.file.read(self.part)?;
+        if self.offset >= self.part_content.len() {
+            self.advance_part()?;
         }
         Ok(())
     }
 
-    /// Reads new data at the end of the part or continues with the next file. Returns `false` if there is no
-    /// new data.
+    /// Continues with the next part of the current file.
+    fn advance_part(&mut self) -> io::Result<()> {
+        self.part += 1;
+        self.offset = 0;
+        self.part_content = self.file.read(self.part)?;
+        Ok(())
+    }
+
+    /// Looks for more data, in this order: at the end of the current part, in the next part, in the next
+    /// file. Returns `false` if there is none.
     fn read_new_data(&mut self) -> io::Result<bool> {
-        // Looks for the next file before reading: the current file is complete only if the next one exists.
-        let next = list_file_numbers(&self.dir)?.into_iter().find(|number| *number > self.number);
-        let bytes = self.file.read(self.part)?;
-        if bytes.len() > self.bytes.len() {
-            self.bytes = bytes;
+        // The next file is looked up before the current file is read. If it exists by then, the current file
+        // is complete, so the read below misses nothing.
+        let next_number = list_file_numbers(&self.dir)?.into_iter().find(|number| *number > self.file_number);
+        let content = self.file.read(self.part)?;
+        if content.len() > self.part_content.len() {
+            self.part_content = content;
             return Ok(true);
         }
-        if self.part + 1 < self.file.parts()? {
-            self.part += 1;
-            self.offset = 0;
-            self.bytes = self.file.read(self.part)?;
+        if self.part + 1 < self.file.count_parts()? {
+            self.advance_part()?;
             return Ok(true);
         }
-        let Some(next) = next else { return Ok(false) };
-        // If rotation has removed the file meanwhile, the next call continues with its successor.
-        if let Some(file) = if_exists(OpenFile::open(&self.dir, next))? {
+        let Some(next_number) = next_number else { return Ok(false) };
+        // If rotation has removed the next file meanwhile, only the number advances. The next call then
+        // continues with the file after it.
+        if let Some(file) = if_exists(OpenFile::open(&self.dir, next_number))? {
             self.file = file;
             self.part = 0;
             self.offset = 0;
-            self.skip = 0;
-            self.bytes = Vec::new();
+            self.lines_to_skip = 0;
+            self.part_content = Vec::new();
         }
-        self.number = next;
+        self.file_number = next_number;
         Ok(true)
     }
+}
+
+/// Returns the last part that begins before `since`, or the start of the oldest file if all parts are newer.
+/// Returns `None` if no file can be opened.
+fn find_time(dir: &Path, file_numbers: &[u64], since: u64) -> io::Result<Option<StartPosition>> {
+    let mut position = None;
+    for number in file_numbers.iter().rev() {
+        // If rotation has removed this file meanwhile, it has removed all older ones too.
+        let Some(file) = if_exists(OpenFile::open(dir, *number))? else { break };
+        let part = file.find_part(since)?;
+        position = Some(StartPosition { file_number: *number, part, lines_to_skip: 0 });
+        // If this file begins before `since`, all entries of the older files are too old.
+        if file.summarize(0)?.first_time.is_some_and(|at| at < since) {
+            break;
+        }
+    }
+    Ok(position)
 }
 
 /// Returns the position of the last `remaining` lines, or `None` if the log has fewer lines.
@@ -238,10 +265,14 @@ fn find_last_lines(
 ) -> io::Result<Option<StartPosition>> {
     for number in file_numbers.iter().rev() {
         let Some(file) = if_exists(OpenFile::open(dir, *number))? else { break };
-        for part in (0..file.parts()?).rev() {
-            let (lines, _) = file.summarize(part)?;
+        for part in (0..file.count_parts()?).rev() {
+            let lines = file.summarize(part)?.lines;
             if lines >= remaining {
-                return Ok(Some(StartPosition { file_number: *number, part, skip: lines - remaining }));
+                return Ok(Some(StartPosition {
+                    file_number: *number,
+                    part,
+                    lines_to_skip: lines - remaining,
+                }));
             }
             remaining -= lines;
         }
@@ -253,9 +284,12 @@ fn find_last_lines(
 fn list_file_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut file_numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
-        file_numbers.extend(entry?.file_name().to_str().and_then(parse_file_name).map(|(number, _)| number));
+        if let Some((number, _is_compressed)) = entry?.file_name().to_str().and_then(parse_file_name) {
+            file_numbers.push(number);
+        }
     }
     file_numbers.sort_unstable();
+    // While a file is being compressed, it can exist in both forms.
     file_numbers.dedup();
     Ok(file_numbers)
 }

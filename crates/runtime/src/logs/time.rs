@@ -5,7 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// Appends a time given in nanoseconds since 1970.
 pub fn format(out: &mut Vec<u8>, at: u64) {
-    // Writing to a vector cannot fail, and a `u64` ends long before the year 9999.
+    // Writing to a vector cannot fail, and neither can formatting: humantime supports years up to 9999, far
+    // more than a `u64` of nanoseconds.
     let _ = write!(out, "{}", humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_nanos(at)));
 }
 

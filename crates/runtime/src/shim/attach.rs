@@ -2,8 +2,14 @@
 //! for the output, and one for input if requested.
 //!
 //! Output that does not fit into a client's pipe is buffered: at most one chunk per stream while the
-//! container runs, and all output that remains at its exit. The container waits for the client that owns it;
-//! other clients miss further output.
+//! container runs, and all output that remains at its exit. What happens while that buffer is in use depends
+//! on the client:
+//!
+//! * A client that attached as the container's *owner* misses nothing. The shim stops reading the stream, so
+//!   the container blocks (backpressure).
+//! * Any other client misses further output, and later gets a note with the number of missed bytes.
+//!
+//! `supervise.rs` polls the descriptors and moves the data with the types of this file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -18,7 +24,7 @@ use crate::logs::Stream;
 /// Largest chunk read from a pipe, in bytes.
 pub(crate) const CHUNK_SIZE: usize = 16 * 1024;
 
-/// Time at which output of the container is read.
+/// State of the container at the time when its output is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputPhase {
     /// The container runs. Output that a slow client misses is dropped, unless the client owns the container.
@@ -81,11 +87,12 @@ impl Attachment {
     }
 
     /// Returns `true` if another client attaches next.
-    pub(crate) fn is_followed(&self) -> bool {
+    pub(crate) fn expects_another_client(&self) -> bool {
         self.mode.more_follow
     }
 
-    /// Returns `true` if reading of this stream has to wait for the client.
+    /// Returns `true` if the shim must not read more of this stream, because the client is the owner and has
+    /// not taken the previous chunk yet.
     pub(crate) fn blocks(&self, stream: Stream) -> bool {
         self.mode.owner && !self.output_pipe(stream).buffer.is_empty()
     }
@@ -106,17 +113,19 @@ impl Attachment {
         }
     }
 
-    /// Writes buffered output as far as the pipes have room.
+    /// Writes buffered output as far as the pipes have room. Once the buffers are empty, tells the client on
+    /// its error output how many bytes it has missed, if any.
     pub(crate) fn flush(&mut self) {
         self.stdout.flush();
         self.stderr.flush();
         let missed = std::mem::take(&mut self.stdout.missed) + std::mem::take(&mut self.stderr.missed);
-        if missed > 0 && self.stdout.buffer.is_empty() && self.stderr.buffer.is_empty() {
+        if missed > 0 && self.is_flushed() {
             let note = format!("wharf: {missed} bytes are missing here: they were not read in time\n");
             let keep = true;
             self.stderr.write(note.as_bytes(), keep);
         } else {
-            // The note follows when the client has read the buffered output.
+            // Keeps the sum for a later call, when the client has read the buffered output. Only the sum is
+            // reported, so it does not matter which pipe stores it.
             self.stdout.missed = missed;
         }
     }
@@ -161,7 +170,8 @@ impl Attachment {
     /// Returns `true` if the end of this client's input also closes the container's input: the client owns
     /// the container and its input, and has not announced that it detaches.
     pub(crate) fn closes_container_input(&mut self) -> bool {
-        // The announcement arrives before the end of the input. A disconnection is detected again later.
+        // Only updates `is_detaching`: a client sends its announcement before it closes its input, so the
+        // announcement has arrived by now. The result can be ignored, because the next call reports it again.
         let _ = self.check_disconnect();
         self.owns_input() && !self.is_detaching
     }
@@ -170,7 +180,8 @@ impl Attachment {
         self.mode.owner && !self.mode.shares_input
     }
 
-    /// Returns the reason of the disconnection if the client has disconnected.
+    /// Reads what the client has sent on the connection, and records an announcement to detach. Returns the
+    /// reason of the disconnection if the connection has ended.
     pub(crate) fn check_disconnect(&mut self) -> Option<Disconnect> {
         let mut bytes = [0; 16];
         loop {
@@ -190,6 +201,7 @@ impl Attachment {
 
 /// Pipe for one output stream.
 struct OutputPipe {
+    /// `None` after the client has closed the pipe.
     pipe: Option<File>,
     /// Data that the pipe has not accepted yet.
     buffer: Vec<u8>,
@@ -237,7 +249,9 @@ impl OutputPipe {
 
 /// Input of the container.
 pub(crate) struct ContainerInput {
+    /// `None` if the container has no input, or the input is closed.
     writer: Option<File>,
+    /// Rest of the last chunk, which the container has not accepted yet.
     buffer: Vec<u8>,
     /// The input is closed after the buffered data.
     is_closing: bool,
@@ -256,6 +270,7 @@ impl ContainerInput {
         self.writer.is_some() && self.buffer.is_empty() && !self.is_closing
     }
 
+    /// Writes a chunk. It replaces the buffer, so the caller must check `can_accept_chunk` first.
     pub(crate) fn write(&mut self, chunk: Vec<u8>) {
         self.buffer = chunk;
         self.flush();

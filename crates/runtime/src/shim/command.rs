@@ -24,11 +24,7 @@ pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
     // The command inherits the standard streams of the process that starts it. The shim still needs its own
     // streams, so a short-lived child replaces them, starts the command, and writes any error to the pipe.
     let starter = fork_child(move || {
-        let installed = (0..).zip(stdio).try_for_each(|(target, fd)| install_stdio(fd, target));
-        let started = installed
-            .map_err(anyhow::Error::from)
-            .and_then(|()| exec::start(container, &bundle.join(CONFIG), &bundle.join(RUNTIME_PID), None));
-        let Err(error) = started else { return 0 };
+        let Err(error) = start_with_stdio(container, &bundle, stdio) else { return 0 };
         // If this fails, the shim reports that the pid is missing.
         let _ = write!(File::from(writer), "{error:#}");
         1
@@ -42,11 +38,20 @@ pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
     pid.context("the runtime did not report the pid of the command")
 }
 
-/// Kills the processes that a stopped command has left in its container. The processes of a command that has
-/// ended by itself stay, as after `docker exec`.
+/// Makes `stdio` the standard streams of this process, and starts the command that `bundle` describes.
+fn start_with_stdio(container: &Path, bundle: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
+    for (fd, target) in stdio.iter().zip(0..) {
+        install_stdio(fd, target)?;
+    }
+    let console = None;
+    exec::start(container, &bundle.join(CONFIG), &bundle.join(RUNTIME_PID), console)
+}
+
+/// Kills the processes that the command has left in its container, if the agent has stopped the command. If
+/// the command has ended by itself, they keep running, as after `docker exec`.
 pub(super) fn kill_rest_if_stopped(pid: i32) {
     // The agent creates `STOPPING` before it sends the stop signal. Older agents write only `STOP`, after the
-    // signal.
+    // signal. Both files are in the bundle, which is the shim's current directory.
     if Path::new(STOPPING).exists() || Path::new(STOP).exists() {
         // The command led a process group. This fails if no process is left in it.
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);

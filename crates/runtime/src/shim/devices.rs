@@ -93,9 +93,18 @@ pub(crate) fn restrict(cgroup: &DeviceCgroup) -> io::Result<()> {
     bpf(PROG_ATTACH, &attributes).map(drop)
 }
 
-/// Returns a program whose input is the access and device type in one word, the major and the minor number.
-/// It returns 1 to allow and 0 to deny access.
+/// Returns a program that decides about one access to a device. Its input is `struct bpf_cgroup_dev_ctx`,
+/// which has three words: `access << 16 | type`, the major number and the minor number. The program does
+/// this:
+///
+/// ```text
+/// if the access is mknod: allow
+/// for each default device and each rule:
+///     if type, major and minor match, and the rule permits the access: allow
+/// deny
+/// ```
 fn build_program(rules: &[DeviceRule]) -> Vec<Instruction> {
+    // Operation codes. The two conditions skip `offset` instructions if they are true.
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x54;
     const SHIFT_RIGHT: u8 = 0x74;
@@ -104,26 +113,34 @@ fn build_program(rules: &[DeviceRule]) -> Vec<Instruction> {
     const IF_NOT_EQUAL: u8 = 0x55;
     const IF_ANY_BIT: u8 = 0x45;
     const EXIT: u8 = 0x95;
+    // Registers. The kernel passes the address of the input in 1, and reads the result from 0.
+    const RESULT: u8 = 0;
+    const INPUT: u8 = 1;
+    const ACCESS: u8 = 2;
+    const TYPE: u8 = 3;
+    const MAJOR: u8 = 4;
+    const MINOR: u8 = 5;
     let instruction = |code, to: u8, from: u8, offset, value| Instruction {
         code,
         registers: to | from << 4,
         offset,
         value,
     };
-    // Registers: 0 has the result, 1 the address of the input, 2 the access, 3 the type, 4 the major and 5
-    // the minor number.
-    let mut code = vec![
-        instruction(LOAD_WORD, 2, 1, 0, 0),
-        instruction(MOVE, 3, 2, 0, 0),
-        instruction(AND, 3, 0, 0, 0xffff),
-        instruction(SHIFT_RIGHT, 2, 0, 0, 16),
-        instruction(LOAD_WORD, 4, 1, 4, 0),
-        instruction(LOAD_WORD, 5, 1, 8, 0),
-        // Creating a node is harmless, as opening it is checked again.
-        instruction(IF_NOT_EQUAL, 2, 0, 2, ACCESS_MKNOD),
-        instruction(SET, 0, 0, 0, 1),
-        instruction(EXIT, 0, 0, 0, 0),
+    let allow = [instruction(SET, RESULT, 0, 0, 1), instruction(EXIT, 0, 0, 0, 0)];
+    let deny = [instruction(SET, RESULT, 0, 0, 0), instruction(EXIT, 0, 0, 0, 0)];
+    let allow_length: i16 = 2;
+    let mut program = vec![
+        // Splits the first word into the type and the access, and loads the other two words.
+        instruction(LOAD_WORD, ACCESS, INPUT, 0, 0),
+        instruction(MOVE, TYPE, ACCESS, 0, 0),
+        instruction(AND, TYPE, 0, 0, 0xffff),
+        instruction(SHIFT_RIGHT, ACCESS, 0, 0, 16),
+        instruction(LOAD_WORD, MAJOR, INPUT, 4, 0),
+        instruction(LOAD_WORD, MINOR, INPUT, 8, 0),
+        // Creating a device node is harmless, because opening it is checked again.
+        instruction(IF_NOT_EQUAL, ACCESS, 0, allow_length, ACCESS_MKNOD),
     ];
+    program.extend(allow);
     let defaults = DEFAULT_DEVICES.iter().map(|(major, minor)| DeviceRule {
         kind: Some(DeviceKind::Character),
         major: Some(*major),
@@ -132,27 +149,35 @@ fn build_program(rules: &[DeviceRule]) -> Vec<Instruction> {
         write: true,
     });
     for rule in defaults.chain(rules.iter().copied()) {
-        let mut conditions = Vec::new();
-        let kind = rule.kind.map(|kind| match kind {
-            DeviceKind::Block => TYPE_BLOCK,
-            DeviceKind::Character => TYPE_CHAR,
-        });
-        conditions.extend(kind.map(|kind| (IF_NOT_EQUAL, 3, kind)));
-        conditions.extend(rule.major.map(|major| (IF_NOT_EQUAL, 4, major)));
-        conditions.extend(rule.minor.map(|minor| (IF_NOT_EQUAL, 5, minor)));
-        let denied = if rule.read { 0 } else { ACCESS_READ } | if rule.write { 0 } else { ACCESS_WRITE };
+        // Conditions under which the rule does not apply, each as operation code, register and value.
+        let mut mismatches = Vec::new();
+        match rule.kind {
+            Some(DeviceKind::Block) => mismatches.push((IF_NOT_EQUAL, TYPE, TYPE_BLOCK)),
+            Some(DeviceKind::Character) => mismatches.push((IF_NOT_EQUAL, TYPE, TYPE_CHAR)),
+            None => {}
+        }
+        if let Some(major) = rule.major {
+            mismatches.push((IF_NOT_EQUAL, MAJOR, major));
+        }
+        if let Some(minor) = rule.minor {
+            mismatches.push((IF_NOT_EQUAL, MINOR, minor));
+        }
+        let denied_read = if rule.read { 0 } else { ACCESS_READ };
+        let denied_write = if rule.write { 0 } else { ACCESS_WRITE };
+        let denied = denied_read | denied_write;
         if denied != 0 {
-            conditions.push((IF_ANY_BIT, 2, denied));
+            mismatches.push((IF_ANY_BIT, ACCESS, denied));
         }
-        // A failed test skips the remaining conditions and the two instructions that allow access.
-        let count = i16::try_from(conditions.len()).unwrap_or(0);
-        for (remaining, (code_of_test, register, value)) in (0..count).rev().zip(conditions) {
-            code.push(instruction(code_of_test, register, 0, remaining + 2, value));
+        // A mismatch jumps to the next rule: over the remaining conditions of this rule, and over `allow`.
+        let mut remaining = i16::try_from(mismatches.len()).unwrap_or(0);
+        for (condition, register, value) in mismatches {
+            remaining -= 1;
+            program.push(instruction(condition, register, 0, remaining + allow_length, value));
         }
-        code.extend([instruction(SET, 0, 0, 0, 1), instruction(EXIT, 0, 0, 0, 0)]);
+        program.extend(allow);
     }
-    code.extend([instruction(SET, 0, 0, 0, 0), instruction(EXIT, 0, 0, 0, 0)]);
-    code
+    program.extend(deny);
+    program
 }
 
 fn load(program: &[Instruction]) -> io::Result<OwnedFd> {

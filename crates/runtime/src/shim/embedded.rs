@@ -35,7 +35,8 @@ use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as
 /// stdin, stdout and stderr. Returns its pid once it executes the command; it is then a child of this
-/// process. A container that is to be restored is only created.
+/// process. If a checkpoint is to be restored, the container is only created: `restore.rs` then
+/// replaces its waiting first process by the saved processes.
 pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
     // All processes that create the container hold the writing end until the command is executed. The end of
     // the stream means that it was executed or that all processes have failed.
@@ -50,15 +51,17 @@ pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
     })
     .context("cannot fork")?;
     drop(writer);
-    // The child can exit before its report is read, because the report fits into the pipe. Reading first
-    // could block forever: if the child is killed, its own children wait for it and keep the pipe open.
+    // Waits for the child before reading the report. Reading first could block forever: if the child is
+    // killed, its own children wait for it and keep the pipe open. Waiting cannot block, because the report
+    // fits into the pipe.
     let ended = wait_for(child);
     if !matches!(ended, Ok(WaitStatus::Exited(..))) {
         kill_children();
         bail!("the process that creates the container failed: {ended:?}");
     }
     if config.restore.is_some() {
-        // The container's process waits for its start, so it keeps the pipe open.
+        // The container was not started, so its first process keeps the pipe open, and a blocking read would
+        // never end.
         fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).context("cannot read a pipe")?;
     }
     match Outcome::parse(&read_text(reader)) {
@@ -71,7 +74,8 @@ pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
 /// first process.
 fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> Result<i32> {
     reset_signals();
-    // libcontainer writes the state to each hook, and a hook may exit without reading it.
+    // libcontainer writes the container's state to the input of each OCI hook. A hook may exit without
+    // reading it, and the resulting SIGPIPE must not kill this process.
     // SAFETY: ignoring a signal runs no code of this program.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     for (fd, target) in stdio.iter().zip(0..) {
@@ -92,18 +96,20 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
         .with_systemd(false)
         .build()?;
     let pid = Pid::from_raw(container.pid().context("libcontainer returned no pid")?.as_raw());
-    start_created(config, &mut container, pid).inspect_err(|_| {
-        // The waiting process keeps the report open, so the shim would never read the error. It may have
-        // ended already.
+    if let Err(error) = start_created(config, &mut container, pid) {
+        // The waiting first process keeps the report open, so the shim would never finish reading the error.
+        // `kill` fails if that process has ended already.
         let _ = kill(pid, Signal::SIGKILL);
-    })?;
+        return Err(error);
+    }
     Ok(pid.as_raw())
 }
 
 /// Applies the settings that libcontainer has left to the shim, and starts the container unless it is to be
 /// restored.
 fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Result<()> {
-    // The cgroup exists already, and no program of the image has run yet.
+    // This is the moment to restrict devices: the cgroup exists already, and no program of the image has run
+    // yet.
     if let Some(cgroup) = &config.device_cgroup {
         devices::restrict(cgroup).context("cannot restrict the container's devices")?;
     }
@@ -121,8 +127,8 @@ fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Re
     Ok(())
 }
 
-/// Makes `pid` the first process of a container that was created but not started, so that commands can join
-/// it.
+/// Records a restored process in libcontainer's state as the running first process of a container that was
+/// created but not started. `exec` can then start commands in the namespaces of that process.
 pub(crate) fn adopt_process(config: &ShimConfig, pid: i32) -> Result<()> {
     let mut container = Container::load(config.oci_root.join(&config.id))?;
     Ok(container.set_pid(pid).set_status(ContainerStatus::Running).save()?)
@@ -151,9 +157,10 @@ fn create_executor(config: &ShimConfig, bundle: &Path, report: &StatusReport) ->
     Ok(CommandExecutor { filter, capabilities, report: report.clone(), is_init: false })
 }
 
-/// Starts a process in a running container and returns its pid. The process uses the stdio of this process,
-/// or a new terminal that is sent to the socket `console`. It is a child of this process, which is not the
-/// container's shim but was started for this command.
+/// Starts a process in a running container and returns its pid. `process` is a file with the OCI description
+/// of the process. The new process uses the caller's stdio, or a new terminal that is sent to the socket
+/// `console`. It becomes a child of the caller, which is not the container's shim, but a process that was
+/// started for this command.
 pub(crate) fn exec(
     config: &ShimConfig,
     bundle: &Path,
@@ -164,15 +171,18 @@ pub(crate) fn exec(
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")?;
     let report = StatusReport::new(writer.as_raw_fd());
     report.collect_errors();
-    let result = if config.has_user_namespace {
-        // `user_namespace::start` writes the pid to the report itself.
-        let executor = create_executor(config, bundle, &report);
-        executor
-            .and_then(|executor| user_namespace::start(config, bundle, process, console, executor, &report))
-    } else {
-        join_container(config, bundle, process, pid_file, console, &report).map(|pid| report.write_start(pid))
+    let start_process = || -> Result<()> {
+        if config.has_user_namespace {
+            let executor = create_executor(config, bundle, &report)?;
+            // This writes the pid to the report itself.
+            user_namespace::start(config, bundle, process, console, executor, &report)?;
+        } else {
+            let pid = join_container(config, bundle, process, pid_file, console, &report)?;
+            report.write_start(pid);
+        }
+        Ok(())
     };
-    if let Err(error) = result {
+    if let Err(error) = start_process() {
         report.write_failure(&format!("{error:#}"));
     }
     drop(writer);

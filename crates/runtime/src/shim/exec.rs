@@ -48,9 +48,10 @@ pub(super) fn start(
         None => embedded::exec(&config, bundle, process, pid_file, console),
         Some(program) => ExternalRuntime::new(program, &config).exec(process, pid_file, console),
     };
-    started.inspect_err(|_| {
+    if started.is_err() {
         reap_children();
-    })
+    }
+    started
 }
 
 /// Waits a moment for the processes of a command that could not be started. They would count as processes of
@@ -61,6 +62,7 @@ fn reap_children() {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::StillAlive) => sleep(Duration::from_millis(1)),
             Ok(_) => {}
+            // No child is left.
             Err(_) => return,
         }
     }

@@ -24,6 +24,7 @@ pub(crate) struct CommandExecutor {
     pub(crate) filter: Option<CompiledFilter>,
     /// Capabilities that the program keeps. `None` if libcontainer has dropped the others already.
     pub(crate) capabilities: Option<Vec<String>>,
+    /// Pipe on which the shim learns of a failure.
     pub(crate) report: StatusReport,
     /// The program is Wharf's init. It starts the container's command, so it also reports whether that
     /// succeeded.
@@ -38,7 +39,7 @@ impl Executor for CommandExecutor {
             .map_err(|e| ExecutorValidationError::ArgValidationError(e.to_string()))
     }
 
-    /// The program gets exactly the environment of the spec, in [`Self::exec`].
+    /// Does nothing, because [`Self::exec`] passes exactly the environment of the spec to `execve`.
     fn setup_envs(&self, _: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
@@ -123,7 +124,8 @@ fn format_failure(process: &Process, reason: &str) -> String {
     format!("exec: {name:?}: {reason}")
 }
 
-/// Finds the program of the command, as the container's user sees it.
+/// Finds the program of the command, as the container's user sees it. A name with `/` is a path. Any other
+/// name is searched in the last `PATH` of the process's environment.
 fn find_program(process: &Process) -> Result<PathBuf> {
     let name = process.args().iter().flatten().next().map_or("", String::as_str);
     if name.contains('/') {
@@ -135,18 +137,19 @@ fn find_program(process: &Process) -> Result<PathBuf> {
         bail!(format_failure(process, reason));
     }
     let path = process.env().iter().flatten().rev().find_map(|e| e.strip_prefix("PATH=")).unwrap_or("");
-    let mut is_not_executable = false;
+    let mut has_found_non_executable = false;
     if !name.is_empty() {
         for directory in path.split(':') {
             let candidate = Path::new(if directory.is_empty() { "." } else { directory }).join(name);
             match check_program(&candidate) {
                 ProgramState::Executable => return Ok(candidate),
-                ProgramState::NotExecutable => is_not_executable = true,
+                ProgramState::NotExecutable => has_found_non_executable = true,
                 ProgramState::Missing => {}
             }
         }
     }
-    let reason = if is_not_executable { "permission denied" } else { "executable file not found in $PATH" };
+    let reason =
+        if has_found_non_executable { "permission denied" } else { "executable file not found in $PATH" };
     bail!(format_failure(process, reason))
 }
 

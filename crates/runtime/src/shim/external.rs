@@ -36,7 +36,8 @@ impl<'a> ExternalRuntime<'a> {
         if self.config.tty {
             create.args(["--console-socket", CONSOLE_SOCKET]);
         }
-        // The init program in the container reports if it cannot execute the command.
+        // If the container's first process is Wharf's init, the runtime only executes that init. So the init
+        // itself reports on a pipe if it cannot execute the container's command.
         let report = if self.config.init { Some(pass_report(&mut create)?) } else { None };
         create.arg(&self.config.id).stdin(stdin).stdout(stdout).stderr(stderr);
         self.run(create, log)?;
@@ -44,11 +45,13 @@ impl<'a> ExternalRuntime<'a> {
         let mut start = self.new_command("start", log);
         start.arg(&self.config.id).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         self.run(start, log)?;
-        // The stream ends once the command is executed, or all processes that could execute it have exited.
-        match report.and_then(|report| parse_failure(&read_text(report))) {
-            Some(reason) => bail!(reason),
-            None => Ok(pid),
+        // This read ends once the command is executed, or all processes that could execute it have exited.
+        if let Some(report) = report
+            && let Some(reason) = parse_failure(&read_text(report))
+        {
+            bail!(reason);
         }
+        Ok(pid)
     }
 
     /// Removes the runtime's state of the container and kills its remaining processes.
@@ -111,11 +114,13 @@ impl<'a> ExternalRuntime<'a> {
 
 /// Raises the soft limit of open files to the hard limit.
 ///
-/// Programs written in Go do so when they start. In `runc exec` this can overwrite the limit of the command,
-/// because runc sets it while the process that becomes the command is starting:
-/// <https://github.com/opencontainers/runc/issues/4195>. If both limits are equal before, Go 1.19.9 and later
-/// keep the limit that runc sets. With a runc built by Go 1.19.0 to 1.19.8, such as Debian 12's, commands
-/// that start slowly still get the hard limit as their soft limit.
+/// This works around a race in `runc exec` (<https://github.com/opencontainers/runc/issues/4195>). Programs
+/// written in Go raise their soft limit when they start. runc sets the command's limit while the Go process
+/// that becomes the command is starting, so that process can overwrite the limit. If both limits are equal
+/// from the beginning, Go 1.19.9 and later leave them alone.
+///
+/// This does not help with a runc built by Go 1.19.0 to 1.19.8, such as Debian 12's. There, commands that
+/// start slowly still get the hard limit as their soft limit.
 fn raise_open_files_limit() -> io::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)
@@ -130,7 +135,8 @@ fn pass_report(create: &mut Command) -> Result<OwnedFd> {
     let report = StatusReport::new(writer.as_raw_fd());
     // SAFETY: runs between fork and exec of a single-threaded process and makes one system call.
     unsafe {
-        // The closure owns the writing end, which is closed when the command is dropped.
+        // `report` has only the number of the descriptor. `&writer` makes the closure own the descriptor, so
+        // that it stays open until the command is dropped.
         create.pre_exec(move || {
             let _ = &writer;
             Ok(report.pass_to_init()?)

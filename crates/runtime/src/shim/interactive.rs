@@ -2,9 +2,9 @@
 //! command's terminal to the agent, forwards signals to the command, and exits with the command's exit code.
 //!
 //! If the client or the agent disconnects, the command continues, as with Docker: its input is closed, its
-//! terminal stays open, and this process reads and discards its output. It kills nothing, because the
-//! container's first process inherits the child processes of a killed command and may take a killed child for
-//! a crash of its own.
+//! terminal stays open, and this process reads and discards its output. The command is not killed: the
+//! container's first process would inherit the command's children, and might mistake a killed one for a
+//! crash of its own child.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -25,7 +25,8 @@ use crate::control::{AgentMessage, Report};
 use crate::layout::read_json;
 use wharf_files::descriptors;
 
-/// Exit code if the command was not started. The agent uses the report instead.
+/// Exit code if the command was not started. The agent learns the reason from `Report::Failed`, not from this
+/// code.
 const NOT_STARTED: i32 = 126;
 
 /// Runs the process described by a file, in the format of the OCI spec, in the running container of this
@@ -40,6 +41,8 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
     fcntl(&socket, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).context("the socket is not open")?;
     // A signal to the agent's session must not kill the command.
     setsid().context("cannot create a session")?;
+    // These signals are blocked, and read from a signalfd later. SIGCHLD wakes the supervisor. The others are
+    // discarded, so that they cannot end this process before the command.
     let signals = SigSet::from_iter([
         Signal::SIGCHLD,
         Signal::SIGTERM,
@@ -48,35 +51,38 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
         Signal::SIGQUIT,
     ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
-    // Opened before the command starts: if its client disconnects, the command must not be killed when it
-    // writes.
+    // If the client disconnects, the output pipes lose their reader, and SIGPIPE would kill the command at
+    // its next write. So this process becomes a second reader, before the command starts.
     let pipes = vec![open_reading_end(1)?, open_reading_end(2)?];
-    match start_command(bundle, process, pid_file) {
-        Ok((pid, terminal)) => {
-            // If the agent has exited, the end of the socket shows it.
-            let _ = send_report(&socket, &Report::Started, terminal.as_ref());
-            let outputs = match terminal {
-                Some(terminal) => {
-                    fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_RDWR | OFlag::O_NONBLOCK))?;
-                    vec![File::from(terminal)]
-                }
-                None => pipes,
-            };
-            // Clients must see the end of the output when the command closes it, so this process must not
-            // keep it open.
-            let null: OwnedFd = fs::File::options().read(true).write(true).open("/dev/null")?.into();
-            for target in 0..3 {
-                super::process::install_stdio(&null, target)?;
-            }
-            drop(null);
-            let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-            CommandSupervisor { pid, socket, signals, outputs, is_detached: false }.run()
-        }
+    let (pid, terminal) = match start_command(bundle, process, pid_file) {
+        Ok(started) => started,
         Err(error) => {
             send_report(&socket, &Report::Failed(format!("{error:#}")), None)?;
-            Ok(NOT_STARTED)
+            return Ok(NOT_STARTED);
         }
+    };
+    // An error means that the agent has exited. The supervisor then finds the socket closed, and detaches.
+    let _ = send_report(&socket, &Report::Started, terminal.as_ref());
+    let outputs = match terminal {
+        Some(terminal) => {
+            fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_RDWR | OFlag::O_NONBLOCK))?;
+            vec![File::from(terminal)]
+        }
+        None => pipes,
+    };
+    // Clients must see the end of the output when the command closes it, so this process must not keep the
+    // writing ends open.
+    redirect_stdio_to_null()?;
+    let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+    CommandSupervisor { pid, socket, signals, outputs, is_detached: false }.run()
+}
+
+fn redirect_stdio_to_null() -> anyhow::Result<()> {
+    let null: OwnedFd = File::options().read(true).write(true).open("/dev/null")?.into();
+    for target in 0..3 {
+        super::process::install_stdio(&null, target)?;
     }
+    Ok(())
 }
 
 /// Opens another reading end of the pipe behind an output of this process. While it is open, writers to the
@@ -100,25 +106,29 @@ fn start_command(bundle: &Path, process: &Path, pid_file: &Path) -> anyhow::Resu
     if described.terminal() != Some(true) {
         return Ok((exec::start(bundle, process, pid_file, None)?, None));
     }
+    // The socket for the terminal is in the bundle, and is named after the pid file: `<name>.sock`.
     std::env::set_current_dir(bundle).with_context(|| format!("cannot enter {}", bundle.display()))?;
-    let name = pid_file.with_extension("sock");
-    let name = PathBuf::from(name.file_name().context("the pid file has no name")?);
-    let listener = console::listen(&name).context("cannot listen for the terminal")?;
-    let started = exec::start(bundle, process, pid_file, Some(&bundle.join(&name)));
+    let socket_path = pid_file.with_extension("sock");
+    let socket_name = PathBuf::from(socket_path.file_name().context("the pid file has no name")?);
+    let listener = console::listen(&socket_name).context("cannot listen for the terminal")?;
+    let started = exec::start(bundle, process, pid_file, Some(&bundle.join(&socket_name)));
     let received = started.and_then(|pid| {
-        let terminal = console::receive(&listener, &name).context("cannot receive the terminal")?;
+        let terminal = console::receive(&listener, &socket_name).context("cannot receive the terminal")?;
         Ok((pid, Some(terminal)))
     });
-    // The file exists only if an error occurred.
-    let _ = fs::remove_file(&name);
+    // `console::receive` removes the socket, so it is left only after an error.
+    let _ = fs::remove_file(&socket_name);
     received
 }
 
+/// Waits for a started command, and meanwhile handles the agent's messages.
 struct CommandSupervisor {
     pid: i32,
+    /// Connection to the agent.
     socket: OwnedFd,
     signals: SignalFd,
-    /// Output of the command, read if no client reads it.
+    /// Output of the command. It is read and discarded once the client has detached, so that the command does
+    /// not block.
     outputs: Vec<File>,
     /// The agent or its client has disconnected.
     is_detached: bool,
@@ -127,11 +137,12 @@ struct CommandSupervisor {
 impl CommandSupervisor {
     fn run(mut self) -> anyhow::Result<i32> {
         loop {
-            // The command may have exited before its signal could be received.
+            // Checks before the first wait too, because the command may have exited already.
             if let Some(code) = self.reap()? {
                 return Ok(code);
             }
             self.wait()?;
+            // The signals only wake this loop. Signals for the command arrive as messages of the agent.
             while let Ok(Some(_)) = self.signals.read_signal() {}
             if self.is_detached {
                 self.outputs.retain_mut(discard);
@@ -141,6 +152,7 @@ impl CommandSupervisor {
         }
     }
 
+    /// Waits for a signal, and for a message of the agent or, once detached, for output.
     fn wait(&self) -> io::Result<()> {
         let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let mut fds = vec![readable(self.signals.as_fd())];
@@ -186,11 +198,13 @@ impl CommandSupervisor {
         unsafe { libc::kill(target, signal) };
     }
 
-    /// Reaps all exited children: the command and processes that the runtime left behind.
+    /// Reaps all exited children: the command and processes that the runtime left behind. Returns the
+    /// command's exit code, or `None` if it still runs.
     fn reap(&self) -> io::Result<Option<i32>> {
         loop {
             let mut status = 0;
-            // nix reaps a child that was killed by a real-time signal, but then returns an error.
+            // This uses libc, because nix's `waitpid` returns an error for a child that a real-time signal
+            // killed.
             // SAFETY: `status` is valid for writes.
             let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
             if pid == self.pid && libc::WIFEXITED(status) {

@@ -23,6 +23,8 @@ const CHECK_MILLIS: u16 = 250;
 /// Lease of a container, and its last known deadlines.
 pub(super) struct LeaseWatch {
     lease: Lease,
+    /// One for each file of the lease. Each starts at zero, so a file that was never readable counts as
+    /// expired.
     deadlines: Vec<Duration>,
 }
 
@@ -35,20 +37,21 @@ impl LeaseWatch {
     pub(super) fn check_expired(&mut self) -> bool {
         let now = read_clock();
         for (file, deadline) in self.lease.files.iter().zip(&mut self.deadlines) {
-            // A file that cannot be read renews nothing.
+            // If a file cannot be read, its last known deadline stays in force.
             *deadline = read_deadline(file).unwrap_or(*deadline);
         }
         let has_expired = self.deadlines.iter().any(|deadline| *deadline <= now);
         if has_expired {
-            // Without the mark, the task only has a less precise message.
+            // The mark only lets the agent explain why the task ended, so an error must not prevent the kill.
             let _ = std::fs::write(&self.lease.expiry_mark, "");
         }
         has_expired
     }
 }
 
-/// Process that kills a container when its lease expires, and ends with the container. The main loop cannot
-/// do that, because a log driver can block it. A thread would make the later forks of the shim unsafe.
+/// Process that kills a container when its lease expires, and ends with the container. The shim's main loop
+/// cannot do that, because a log driver can block it. Neither can a thread, because threads would make the
+/// shim's later forks unsafe.
 pub(super) struct Fence {
     process: Pid,
     /// First process of the container. Unlike a pid, a pidfd never refers to a later process.
@@ -61,7 +64,8 @@ impl Fence {
         let process = fork_child(|| {
             close_other_descriptors(&container);
             let mut watch = LeaseWatch::new(lease);
-            // The pidfd becomes readable when the container's first process exits.
+            // `poll` returns 1 when the pidfd is readable, which means that the container's first process has
+            // exited.
             while poll(&mut [PollFd::new(container.as_fd(), PollFlags::POLLIN)], CHECK_MILLIS) != Ok(1) {
                 if watch.check_expired() {
                     kill(&container);
@@ -91,7 +95,8 @@ fn kill(container: &OwnedFd) {
     let _ = pidfd_send_signal(container, Signal::KILL);
 }
 
-/// Closes a child's copies of the shim's descriptors, whose peers wait for the end of their streams.
+/// Closes the descriptors that a child has inherited from the shim, except `kept`. Otherwise the peers of the
+/// shim's pipes and sockets would not see the end of the stream when the shim closes them.
 fn close_other_descriptors(kept: &OwnedFd) {
     close_stdio();
     for (first, last) in [(3, kept.as_raw_fd() - 1), (kept.as_raw_fd() + 1, i32::MAX)] {

@@ -66,7 +66,8 @@ impl<D: Driver> Driver for SplitLines<D> {
     }
 }
 
-/// Log of a container. It has two outputs if lines are also stored on the node.
+/// Log of a container. It has one output for its driver. The driver `loki` has a second one, unless it is
+/// disabled: a copy of the lines in files on the node.
 pub(crate) struct Log {
     outputs: Vec<Output>,
 }
@@ -77,7 +78,9 @@ struct Output {
 }
 
 enum Sink {
+    /// The driver runs in the shim, which waits for each write.
     Direct(Box<dyn Driver>),
+    /// The driver runs in a process of its own, behind a buffer.
     Background(BackgroundDriver),
 }
 
@@ -89,23 +92,11 @@ impl Log {
     pub(crate) fn open(config: &LogConfig, id: &str) -> io::Result<Self> {
         let options = &config.options;
         let id = if options.container_id.is_empty() { id } else { &options.container_id };
-        let open = || -> io::Result<Box<dyn Driver>> {
-            Ok(match options.driver {
-                LogDriver::JsonFile => Box::new(files::JsonFile::open(config)?),
-                LogDriver::Local => Box::new(files::LocalFile::open(config)?),
-                LogDriver::Journald => {
-                    Box::new(SplitLines(journal::Journal::open(Path::new(journal::SOCKET), config, id)?))
-                }
-                LogDriver::Syslog => Box::new(SplitLines(syslog::Syslog::open(config, id)?)),
-                LogDriver::Fluentd => Box::new(fluentd::Fluentd::open(config, id)?),
-                LogDriver::Gelf => Box::new(gelf::Gelf::open(config, id)?),
-                LogDriver::Loki => Box::new(loki::Loki::new(config)),
-                LogDriver::None => Box::new(Discard),
-            })
-        };
+        let open = || open_driver(config, id);
         // These drivers retry failed lines after a delay, which must not block the shim.
         let is_slow = matches!(options.driver, LogDriver::Fluentd | LogDriver::Gelf | LogDriver::Loki);
         let sink = match options.buffer {
+            // The container has asked never to wait for its log (Docker's `mode: non-blocking`).
             Some(capacity) => Sink::Background(BackgroundDriver::start(open, capacity, WhenFull::Drop)?),
             None if is_slow => {
                 Sink::Background(BackgroundDriver::start(open, DEFAULT_BUFFER_SIZE, WhenFull::Wait)?)
@@ -156,7 +147,8 @@ impl Log {
     pub(crate) fn flush(&mut self) {
         for output in &mut self.outputs {
             if let Sink::Background(background) = &mut output.sink {
-                // Lost lines are detected and counted with the next line.
+                // If the driver's process has failed, the next `write_line` fails too, and counts its line as
+                // lost.
                 let _ = background.flush();
             }
         }
@@ -176,6 +168,22 @@ impl Log {
     }
 }
 
+/// Opens the driver that the options name. `id` identifies the container at the log server.
+fn open_driver(config: &LogConfig, id: &str) -> io::Result<Box<dyn Driver>> {
+    Ok(match config.options.driver {
+        LogDriver::JsonFile => Box::new(files::JsonFile::open(config)?),
+        LogDriver::Local => Box::new(files::LocalFile::open(config)?),
+        LogDriver::Journald => {
+            Box::new(SplitLines(journal::Journal::open(Path::new(journal::SOCKET), config, id)?))
+        }
+        LogDriver::Syslog => Box::new(SplitLines(syslog::Syslog::open(config, id)?)),
+        LogDriver::Fluentd => Box::new(fluentd::Fluentd::open(config, id)?),
+        LogDriver::Gelf => Box::new(gelf::Gelf::open(config, id)?),
+        LogDriver::Loki => Box::new(loki::Loki::new(config)),
+        LogDriver::None => Box::new(Discard),
+    })
+}
+
 /// Returns the time for a line in nanoseconds since 1970.
 fn now() -> u64 {
     to_nanos(SystemTime::now())
@@ -189,6 +197,7 @@ struct LossCounter {
 }
 
 impl LossCounter {
+    /// Passes a line to the function `write`, or counts it as lost.
     fn write(
         &mut self,
         stream: Stream,
@@ -197,7 +206,8 @@ impl LossCounter {
         mut write: impl FnMut(Stream, &[u8], u64) -> io::Result<()>,
     ) {
         self.report(at, &mut write);
-        // After lost lines, a line is only written if the note about them was.
+        // If `lost` is still set, the note could not be written. The line is then not tried, so that no line
+        // appears in the log before the note about the gap.
         if self.lost > 0 || write(stream, line, at).is_err() {
             self.lost += 1;
         }

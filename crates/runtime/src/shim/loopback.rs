@@ -16,7 +16,11 @@ use super::process::{fork_child, wait_for};
 /// this.
 pub(super) fn enable(pid: i32) -> anyhow::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/net")).context("cannot open the network namespace")?;
-    let child = fork_child(|| enter_and_enable(&namespace).map_or_else(|error| error as i32, |()| 0))?;
+    // The child reports an error number as its exit code.
+    let child = fork_child(|| match enter_and_enable(&namespace) {
+        Ok(()) => 0,
+        Err(errno) => errno as i32,
+    })?;
     match wait_for(child)? {
         WaitStatus::Exited(_, 0) => Ok(()),
         WaitStatus::Exited(_, error) => Err(Errno::from_raw(error).into()),

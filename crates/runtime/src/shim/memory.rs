@@ -20,11 +20,17 @@ pub(crate) fn release_file_pages() -> io::Result<()> {
 /// the size of the pages that differ from the file.
 fn find_unmodified_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
-    let mut mapping = None;
+    // Range of the mapping that the current lines describe, if it is a read-only mapping of a file.
+    let mut candidate = None;
     for line in smaps.lines() {
         match line.split_once(char::is_whitespace) {
-            Some(("Anonymous:", size)) if size.trim() == "0 kB" => found.extend(mapping.take()),
-            Some((range, rest)) if range.contains('-') => mapping = parse_read_only(range, rest),
+            Some(("Anonymous:", size)) if size.trim() == "0 kB" => {
+                if let Some(range) = candidate.take() {
+                    found.push(range);
+                }
+            }
+            // Only the first line of a mapping has a `-` in its first word.
+            Some((range, rest)) if range.contains('-') => candidate = parse_read_only(range, rest),
             _ => {}
         }
     }
@@ -35,6 +41,7 @@ fn find_unmodified_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
 fn parse_read_only(range: &str, rest: &str) -> Option<(usize, usize)> {
     let mut fields = rest.split_ascii_whitespace();
     let permissions = fields.next()?;
+    // Skips the offset, the device and the inode.
     let path = fields.nth(3)?;
     let (start, end) = range.split_once('-')?;
     let address = |text| usize::from_str_radix(text, 16).ok();

@@ -28,7 +28,7 @@ use crate::layout::MountView;
 pub(super) fn enter(view: &MountView) -> io::Result<()> {
     let machine = File::open("/proc/self/ns/mnt")?;
     let directory = std::env::current_dir()?;
-    // These calls need Linux 5.2.
+    // `open_tree` needs Linux 5.2, so this fails on older kernels.
     let Ok(copies) = copy_mounts(view) else { return Ok(()) };
     let Ok(empty) = File::open(&view.namespace) else { return Ok(()) };
     if setns(empty, CloneFlags::CLONE_NEWNS).is_err() {
@@ -40,8 +40,8 @@ pub(super) fn enter(view: &MountView) -> io::Result<()> {
     std::env::set_current_dir(directory)
 }
 
-/// Copies the mounts at and below each path. Like bind mounts, the copies get the later mounts of the
-/// machine.
+/// Copies the mounts at and below each path. Like bind mounts, the copies also receive mounts that the
+/// machine makes there later.
 fn copy_mounts(view: &MountView) -> rustix::io::Result<Vec<OwnedFd>> {
     let flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
@@ -61,6 +61,7 @@ fn fill_new_namespace(view: &MountView, copies: &[OwnedFd]) -> io::Result<()> {
     fchdir(&root)?;
     chroot(".")?;
     for (path, copy) in view.paths.iter().zip(copies) {
+        // A mount point must exist, and be a directory for a directory and a file for anything else.
         if FileType::from_raw_mode(fstat(copy)?.st_mode) == FileType::Directory {
             fs::create_dir_all(path)?;
         } else {

@@ -50,6 +50,7 @@ pub(crate) fn kill_children() {
         match waitpid(None, None) {
             // nix returns EINVAL for a child that was killed by a real-time signal.
             Ok(_) | Err(nix::Error::EINTR | nix::Error::EINVAL) => {}
+            // No child is left.
             Err(_) => return,
         }
     }
@@ -59,7 +60,7 @@ fn list_children() -> Vec<Pid> {
     let own_pid = Pid::this().as_raw();
     let parent_of = |pid: i32| -> Option<i32> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The process name in parentheses may contain any character.
+        // The line begins with `pid (name) state ppid`. The name may contain any character, even `)`.
         stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -74,8 +75,8 @@ pub(crate) fn reset_signals() {
     struct KernelAction([u64; 4]);
     let default = KernelAction([0; 4]);
     for signal in 1..=64 {
-        // The system call is made directly, because libc's function refuses the two signals that libc uses
-        // itself. This process may have inherited that they are ignored.
+        // This process may have inherited "ignore" for any signal, even for the two that libc uses itself.
+        // libc's `sigaction` refuses to change those two, so the system call is made directly.
         // SAFETY: the action is only read and has the kernel's size; the default action runs no code of this
         // program. The call fails for SIGKILL and SIGSTOP, whose action cannot change.
         unsafe {

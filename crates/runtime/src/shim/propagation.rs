@@ -30,6 +30,7 @@ pub(crate) fn set(pid: i32, mounts: &[(PathBuf, String)]) -> anyhow::Result<()> 
     if mounts.is_empty() {
         return Ok(());
     }
+    // Exit codes of the child.
     const CANNOT_ENTER: i32 = 1;
     const CANNOT_SET: i32 = 2;
     let namespace = File::open(format!("/proc/{pid}/ns/mnt")).context("cannot open the mount namespace")?;
@@ -38,11 +39,13 @@ pub(crate) fn set(pid: i32, mounts: &[(PathBuf, String)]) -> anyhow::Result<()> 
             return CANNOT_ENTER;
         }
         // The container's root is the root of the namespace by now, so symbolic links cannot lead out of it.
-        let set_one = |(target, option): &(PathBuf, String)| {
-            parse_propagation(option)
-                .is_some_and(|flags| mount(None::<&str>, target, None::<&str>, flags, None::<&str>).is_ok())
-        };
-        if mounts.iter().all(set_one) { 0 } else { CANNOT_SET }
+        for (target, option) in mounts {
+            let Some(flags) = parse_propagation(option) else { return CANNOT_SET };
+            if mount(None::<&str>, target, None::<&str>, flags, None::<&str>).is_err() {
+                return CANNOT_SET;
+            }
+        }
+        0
     })
     .context("cannot fork")?;
     match wait_for(child)? {

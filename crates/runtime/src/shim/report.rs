@@ -1,5 +1,13 @@
 //! Reports whether a container was created, from the processes that create it to the shim. They write lines
-//! into a pipe, which all of them hold open until the container's command is executed.
+//! into a pipe, which all of them hold open until the container's command is executed:
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `started <pid>` | the container's process exists; a `failed` line of another process overrides this |
+//! | `failed <reason>` | a step has failed |
+//! | `detail <text>` | libcontainer has logged an error |
+//!
+//! *Init* is Wharf's optional first process of a container (`docker run --init`), which starts the command.
 
 use std::fmt::{self, Write as _};
 use std::fs::File;
@@ -44,6 +52,7 @@ impl StatusReport {
         // exec anyway.
         let result = unsafe {
             if self.fd == INIT_REPORT {
+                // `dup2` onto the same number would do nothing, so close-on-exec is cleared explicitly.
                 libc::fcntl(INIT_REPORT, libc::F_SETFD, 0)
             } else {
                 libc::dup2(self.fd, INIT_REPORT)
@@ -70,6 +79,7 @@ impl StatusReport {
     }
 }
 
+/// Receives libcontainer's log. Only error events are of interest, so spans are ignored.
 impl Subscriber for StatusReport {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() == Level::ERROR && metadata.is_event()
@@ -121,14 +131,17 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// Parses a complete report. The creation succeeded only if no process reported a failure.
     pub(crate) fn parse(text: &str) -> Self {
-        let failed: Vec<&str> = text.lines().filter_map(|l| l.strip_prefix(FAILED)).collect();
-        let detail = text.lines().find_map(|l| l.strip_prefix(DETAIL));
-        let pid = text.lines().find_map(|l| l.strip_prefix(STARTED)?.parse().ok());
-        // As in Docker, the reason begins with `exec:` if the command cannot be executed.
-        if let Some(command) = failed.iter().find_map(|f| f.find("exec: \"").map(|at| &f[at..])) {
-            return Self::Failed(command.to_owned());
+        let failures: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix(FAILED)).collect();
+        let detail = text.lines().find_map(|line| line.strip_prefix(DETAIL));
+        let pid = text.lines().find_map(|line| line.strip_prefix(STARTED)?.parse().ok());
+        // If the command cannot be executed, the reason must begin as in Docker: `exec: "sh": permission
+        // denied`. So such a failure takes precedence, and the text before `exec:` is dropped.
+        for failure in &failures {
+            if let Some(start) = failure.find("exec: \"") {
+                return Self::Failed(failure[start..].to_owned());
+            }
         }
-        match (failed.first(), detail, pid) {
+        match (failures.first(), detail, pid) {
             (None, _, Some(pid)) => Self::Started(pid),
             (Some(&reason), ..) => {
                 // Append the log message, without the parts that the reason already contains: libcontainer

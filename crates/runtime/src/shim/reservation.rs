@@ -16,23 +16,26 @@ pub(super) fn has_reservation(group: &Path) -> bool {
     read_reservation(group) != 0
 }
 
-/// Updates the reservations of a group's ancestors to the sums of their child groups. `cgroup_path` is the
-/// group's path below the root; the root and the groups above it are managed by other programs and stay
-/// unchanged.
+/// Sets the reservation of each ancestor of a group to the sum of its child groups, from the bottom up.
+///
+/// `group` is the group's directory, such as `/sys/fs/cgroup/wharf/web/1`, and `cgroup_path` is its path
+/// below the root of the hierarchy, here `/wharf/web/1`. This example updates `web` and `wharf`. The root and
+/// the groups above it are managed by other programs, and stay unchanged.
 ///
 /// # Errors
 /// If the kernel rejects a value.
 pub(super) fn update_parents(group: &Path, cgroup_path: &Path) -> io::Result<()> {
-    // Neither the root directory nor the group itself counts.
+    // Subtracts the two components that are not updated: the leading `/` and the group itself.
     let depth = cgroup_path.components().count().saturating_sub(2);
     for parent in group.ancestors().skip(1).take(depth) {
+        // The file is missing on cgroup v1, and where the memory controller is not enabled.
         if !parent.join(MEMORY_LOW).exists() {
             break;
         }
-        // The last of several concurrent updates includes all previous changes.
+        // Other shims update the same parent. Under the lock, the last one to write has seen all changes.
         let lock = Flock::lock(File::open(parent)?, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
-        let groups = fs::read_dir(parent)?.flatten().filter(|entry| entry.path().is_dir());
-        let sum = groups.fold(0u64, |sum, group| sum.saturating_add(read_reservation(&group.path())));
+        let children = fs::read_dir(parent)?.flatten().filter(|entry| entry.path().is_dir());
+        let sum = children.fold(0u64, |sum, child| sum.saturating_add(read_reservation(&child.path())));
         let text = if sum == u64::MAX { UNLIMITED.to_owned() } else { sum.to_string() };
         fs::write(parent.join(MEMORY_LOW), text)?;
         drop(lock);

@@ -1,6 +1,8 @@
 //! Restores the processes of a checkpoint in a new container. The runtime has created the container as for a
 //! start, with its cgroups, limits and mount points, and with an init process that waits for the start. CRIU
 //! replaces this init process by the restored processes.
+//!
+//! In a *move*, the checkpoint comes from a running container on another node, which this one is to replace.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -27,7 +29,8 @@ pub(super) fn restore(
     init_pid: i32,
     stdio: &[OwnedFd; 3],
 ) -> anyhow::Result<i32> {
-    let pipes: [Option<u64>; 3] =
+    // Inodes of the pipes that were stdin, stdout and stderr when the checkpoint was made.
+    let old_pipe_inodes: [Option<u64>; 3] =
         read_json(&checkpoint.directory.join(PIPES))?.context("the checkpoint is incomplete")?;
     let spec: Spec = read_json(Path::new(CONFIG))?.context("config.json is missing")?;
     let pid_file = std::env::current_dir()?.join(RUNTIME_PID);
@@ -35,15 +38,17 @@ pub(super) fn restore(
     criu.command.arg("--restore-detached").arg("--pidfile").arg(&pid_file);
     let is_move = checkpoint.moved.is_some();
     if is_move {
-        // Until the move is committed, the original may still continue on the old node.
+        // Until the move is committed, the original may still continue on the old node. The two must never
+        // run at the same time, so the restored processes stay stopped.
         criu.command.arg("--leave-stopped");
     }
     for (destination, source) in &checkpoint.mounts {
         criu.supply_mount(destination, source);
     }
-    // These descriptors must stay open until CRIU has run.
+    // CRIU gives the processes this shim's pipes in place of the old ones. `inherited` keeps the descriptors
+    // open until CRIU has run.
     let mut inherited = Vec::new();
-    for (pipe, inode) in stdio.iter().zip(pipes) {
+    for (pipe, inode) in stdio.iter().zip(old_pipe_inodes) {
         let Some(inode) = inode else { continue };
         // Unlike the original, this descriptor stays open across exec.
         let pipe = dup(pipe)?;
@@ -51,7 +56,8 @@ pub(super) fn restore(
         inherited.push(pipe);
     }
     join_cgroups(&mut criu, checkpoint)?;
-    // The cgroup and network namespaces are opened through /proc, so the init process must still live.
+    // The next two calls on `criu` open the container's cgroup and network namespaces through /proc, so the
+    // init process must still live.
     criu.enter_namespace(init_pid, "cgroup")?;
     let connections = if is_move { Connections::Keep } else { Connections::Close };
     criu.set_container(&spec, init_pid, connections)?;
@@ -69,16 +75,16 @@ pub(super) fn restore(
 /// from the first page.
 fn join_cgroups(criu: &mut Criu, checkpoint: &RestoreConfig) -> io::Result<()> {
     // The runtime uses only some of the hierarchies.
-    let lists =
-        checkpoint.cgroups.iter().map(|cgroup| cgroup.join("cgroup.procs")).filter(|list| list.exists());
-    let mut lists: Vec<File> =
-        lists.map(|list| File::options().write(true).open(list)).collect::<io::Result<_>>()?;
+    let paths =
+        checkpoint.cgroups.iter().map(|cgroup| cgroup.join("cgroup.procs")).filter(|path| path.exists());
+    let mut procs_files: Vec<File> =
+        paths.map(|path| File::options().write(true).open(path)).collect::<io::Result<_>>()?;
     // SAFETY: runs between fork and exec of a single-threaded process and only makes system calls.
     unsafe {
         criu.command.pre_exec(move || {
             reset_signals();
             // Writing the pid 0 moves the writing process into the cgroup.
-            lists.iter_mut().try_for_each(|list| list.write_all(b"0"))
+            procs_files.iter_mut().try_for_each(|file| file.write_all(b"0"))
         });
     }
     Ok(())

@@ -1,5 +1,8 @@
 //! Main function of the shim, for `wharf-shim run`: detaches from the agent, creates the container,
 //! supervises it and records its exit status.
+//!
+//! The agent passes the listening socket for requests as stdin, and a pipe for the first reply as stdout. The
+//! shim's current directory is the container's OCI bundle, so all file names here are relative to it.
 
 use std::fs::File;
 use std::io::Write;
@@ -35,13 +38,14 @@ pub fn run(bundle: &Path) -> Result<()> {
     std::env::set_current_dir(bundle).with_context(|| format!("cannot enter {}", bundle.display()))?;
     setsid().context("cannot create a session")?;
     fork_child(|| {
-        let reply = match supervise_container() {
+        let reason = match supervise_container() {
             Ok(()) => return 0,
             Err(error) => format!("{error:#}"),
         };
-        // The file informs a later agent process, and the reply informs the current one.
-        let _ = write_private_file(Path::new(ERROR), reply.as_bytes());
-        send_reply(&Reply::Error { error: reply });
+        // The reply informs the agent that started the shim. The file informs an agent that has restarted
+        // since.
+        let _ = write_private_file(Path::new(ERROR), reason.as_bytes());
+        send_reply(&Reply::Error { error: reason });
         1
     })
     .context("cannot fork")?;
@@ -53,8 +57,8 @@ fn supervise_container() -> Result<()> {
     prctl::set_child_subreaper(true)?;
     // The container's processes inherit this mask, which is Docker's.
     umask(Mode::from_bits_truncate(0o022));
-    // Signals are received through a descriptor, so that a signal to the agent's session does not stop a
-    // container.
+    // These signals are blocked, and the main loop reads them from a signalfd. So a signal that was meant for
+    // the agent cannot end the shim.
     let signals = SigSet::from_iter([
         Signal::SIGCHLD,
         Signal::SIGTERM,
@@ -64,9 +68,11 @@ fn supervise_container() -> Result<()> {
     ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
     let config: ShimConfig = read_json(Path::new(SHIM_CONFIG))?.context("shim.json is missing")?;
-    let has_expired =
-        config.lease.clone().is_some_and(|lease| super::lease::LeaseWatch::new(lease).check_expired());
-    anyhow::ensure!(!has_expired, "the lease of its volumes has expired");
+    // A container must not even start after its lease has expired: another node may use its volumes by now.
+    if let Some(lease) = &config.lease {
+        let has_expired = super::lease::LeaseWatch::new(lease.clone()).check_expired();
+        anyhow::ensure!(!has_expired, "the lease of its volumes has expired");
+    }
     let driver = config.log.options.driver;
     let log = Log::open(&config.log, &config.id)
         .with_context(|| format!("cannot start the log driver {driver}"))?;
@@ -89,10 +95,13 @@ fn supervise_container() -> Result<()> {
     // If this fails, the shim only uses more memory.
     let _ = memory::release_file_pages();
 
+    // The parent cgroups reserve the sum of their children's memory. So they are updated now, and again below
+    // after the container's cgroup is deleted.
     let reserving_group = find_memory_group(&config).filter(|group| reservation::has_reservation(group));
     update_memory_reservations(&config, reserving_group);
 
     let exit_status = supervisor.run()?;
+    // With `command_in`, this shim supervises only a command in another shim's container.
     if config.command_in.is_some() {
         command::kill_rest_if_stopped(record.pid);
     }
@@ -118,15 +127,15 @@ fn begin_supervision(
     signals: &SigSet,
     log: Log,
 ) -> Result<(Supervisor, StartedRecord)> {
-    // The socket stays in stdin until now, so that no process that creates the container inherits it. It
-    // must close when the shim exits.
+    // The socket must close when the shim exits, so no process that creates the container may keep it. That
+    // is why it stays in stdin until now: those processes replace their stdin.
     let listener = take_listener().context("cannot use the socket")?;
     // A container that has moved from another node keeps its start time.
     let original_start = config.restore.as_ref().and_then(|restore| restore.moved);
     let started_at_nanos = original_start.unwrap_or_else(|| to_nanos(SystemTime::now()));
     // A checkpoint identifies the standard streams by the inodes of their pipes.
     let pipes = [stdio.stdin.as_ref(), Some(&stdio.stdout), stdio.stderr.as_ref()];
-    let pipes = pipes.map(|pipe| Some(fstat(pipe?).ok()?.st_ino));
+    let pipes = pipes.map(|pipe| pipe.and_then(|pipe| fstat(pipe).ok()).map(|status| status.st_ino));
     let record = StartedRecord { pid, started_at_nanos, pipes };
     // No sync is needed, because the container does not survive a power failure either.
     write_json_atomically(Path::new(STARTED), &record, Durability::None)
@@ -135,7 +144,7 @@ fn begin_supervision(
     Ok((supervisor, record))
 }
 
-/// Returns the cgroup that limits the container's memory.
+/// Returns the directory of the cgroup that limits the container's memory. `oom_file` is one of its files.
 fn find_memory_group(config: &ShimConfig) -> Option<&Path> {
     config.oom_file.as_deref().and_then(Path::parent)
 }
@@ -162,11 +171,11 @@ fn take_listener() -> std::io::Result<UnixListener> {
 fn start(config: &ShimConfig) -> Result<(i32, Stdio)> {
     let pipe = || pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe");
     let null = || File::open("/dev/null").map(OwnedFd::from).context("cannot open /dev/null");
-    let console = config
-        .tty
-        .then(|| console::listen(Path::new(CONSOLE_SOCKET)))
-        .transpose()
-        .context("cannot listen for the terminal")?;
+    let console = if config.tty {
+        Some(console::listen(Path::new(CONSOLE_SOCKET)).context("cannot listen for the terminal")?)
+    } else {
+        None
+    };
     let (stdout, stdout_writer) = pipe()?;
     let (stderr, stderr_writer) = pipe()?;
     let (stdin_reader, stdin) = if config.stdin_open && !config.tty {
@@ -176,22 +185,25 @@ fn start(config: &ShimConfig) -> Result<(i32, Stdio)> {
         (null()?, None)
     };
     let stdio = [stdin_reader, stdout_writer, stderr_writer];
-    let pid = match (&config.command_in, &config.runtime, &config.restore) {
-        (Some(container), ..) => command::start(container, &stdio)?,
-        (None, None, None) => embedded::start(config, &stdio)?,
-        (None, None, Some(checkpoint)) => {
-            restore::restore(config, checkpoint, embedded::start(config, &stdio)?, &stdio)
-                .context("cannot restore the container")?
-        }
-        (None, Some(program), _) => ExternalRuntime::new(program, config).start(stdio)?,
+    let pid = if let Some(container) = &config.command_in {
+        command::start(container, &stdio)?
+    } else if let Some(program) = &config.runtime {
+        ExternalRuntime::new(program, config).start(stdio)?
+    } else if let Some(checkpoint) = &config.restore {
+        // The embedded runtime only creates the container, and the saved processes replace its first process.
+        let waiting_pid = embedded::start(config, &stdio)?;
+        restore::restore(config, checkpoint, waiting_pid, &stdio).context("cannot restore the container")?
+    } else {
+        embedded::start(config, &stdio)?
     };
     let Some(listener) = console else {
         return Ok((pid, Stdio { stdin, stdout, stderr: Some(stderr) }));
     };
     let terminal =
         console::receive(&listener, Path::new(CONSOLE_SOCKET)).context("cannot receive the terminal")?;
-    let input = config.stdin_open.then(|| terminal.try_clone()).transpose();
-    let stdin = input.context("cannot use the terminal")?;
+    // A terminal replaces the pipes: it carries the input and both outputs.
+    let stdin =
+        if config.stdin_open { Some(terminal.try_clone().context("cannot use the terminal")?) } else { None };
     Ok((pid, Stdio { stdin, stdout: terminal, stderr: None }))
 }
 

@@ -69,7 +69,8 @@ pub fn compile_seccomp_filter(input: impl Read, mut output: impl Write) -> anyho
     let mut compiled = File::from(memfd_create("seccomp", MFdFlags::MFD_CLOEXEC)?);
     filter.export_bpf(&compiled)?;
     compiled.rewind()?;
-    // These instructions run first, because libseccomp's filter always ends with a result.
+    // These instructions must come first: libseccomp's filter always returns a result, so nothing after it
+    // runs.
     let mut bytes = reject_unknown_calls(&seccomp)?;
     compiled.read_to_end(&mut bytes)?;
     if bytes.len() / INSTRUCTION_SIZE > MAX_INSTRUCTIONS {
@@ -88,7 +89,7 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
     }
     for flag in seccomp.flags().iter().flatten() {
         // The flag TSYNC applies a filter to all threads of a process. The process that loads this filter has
-        // only one.
+        // only one thread, so that flag can be ignored.
         if *flag != LinuxSeccompFilterFlag::SeccompFilterFlagTsync {
             bail!("the flag {flag:?} is not supported by the embedded runtime; choose another runtime");
         }
@@ -104,8 +105,9 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
         }
         let args: Vec<ScmpArgCompare> = rule.args().iter().flatten().map(convert_condition).collect();
         for name in rule.names() {
-            // libseccomp does not know newer system calls and the calls of other architectures, see
-            // `reject_unknown_calls`.
+            // A profile may name system calls that are too new for libseccomp, or belong to other
+            // architectures. They get no rule, so the default action or `reject_unknown_calls` applies to
+            // them.
             let Ok(call) = ScmpSyscall::from_name(name) else { continue };
             if has_distinct_args(rule.args().as_deref().unwrap_or_default()) {
                 filter.add_rule_conditional(action, call, &args)?;
@@ -121,6 +123,7 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
     Ok(filter)
 }
 
+/// Returns `true` if no two conditions test the same argument of the system call.
 fn has_distinct_args(args: &[LinuxSeccompArg]) -> bool {
     args.iter().enumerate().all(|(n, a)| args[..n].iter().all(|b| a.index() != b.index()))
 }
@@ -187,9 +190,15 @@ fn convert_architecture(arch: Arch) -> ScmpArch {
     }
 }
 
-/// Returns instructions that make native system calls newer than any in the filter fail with ENOSYS, as runc
-/// does. Libraries try new calls first, and use older ones only after that error. Returns no instructions if
-/// unknown calls do not fail with an error code anyway, or if this architecture has no default profile.
+/// Returns instructions that make a system call fail with ENOSYS if its number is higher than all numbers in
+/// the filter, as runc does. Libraries try new calls first, and fall back to older ones only after ENOSYS,
+/// not after the filter's usual EPERM.
+///
+/// Returns no instructions in these cases:
+///
+/// * The filter's default action is not to return an error code.
+/// * Wharf does not know this architecture (`find_native_audit_arch`).
+/// * The filter names no native system call.
 fn reject_unknown_calls(seccomp: &LinuxSeccomp) -> anyhow::Result<Vec<u8>> {
     if seccomp.default_action() != LinuxSeccompAction::ScmpActErrno {
         return Ok(Vec::new());
@@ -231,8 +240,8 @@ fn reject_unknown_calls(seccomp: &LinuxSeccomp) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the kernel's number for this architecture (`AUDIT_ARCH_*`), or `None` if it has no default
-/// profile.
+/// Returns the kernel's number for this architecture (`AUDIT_ARCH_*`). Returns `None` on architectures for
+/// which Wharf has no default profile.
 fn find_native_audit_arch() -> Option<u32> {
     match std::env::consts::ARCH {
         "x86_64" => Some(0xC000_003E),

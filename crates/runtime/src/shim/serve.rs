@@ -78,8 +78,10 @@ impl Clients {
                 ClientState::Connected => self.clients.push(client),
                 ClientState::Disconnected => {}
                 ClientState::Attached(mode) => {
-                    // A client that sent no pipes is dropped.
-                    attached.extend(Attachment::new(client.stream, client.fds, mode));
+                    // This fails if the client has sent no pipes for the output. It is then disconnected.
+                    if let Ok(attachment) = Attachment::new(client.stream, client.fds, mode) {
+                        attached.push(attachment);
+                    }
                 }
             }
         }
@@ -97,6 +99,7 @@ impl Clients {
 }
 
 impl Client {
+    /// Receives all available data, and replies to each complete line. An incomplete line stays in `pending`.
     fn handle_requests(&mut self, handle: &mut impl FnMut(Request) -> Response) -> io::Result<ClientState> {
         loop {
             match descriptors::receive(self.stream.as_raw_fd()) {
@@ -115,14 +118,17 @@ impl Client {
         }
         while let Some(end) = self.pending.iter().position(|b| *b == b'\n') {
             let line: Vec<u8> = self.pending.drain(..=end).collect();
-            match serde_json::from_slice(&line).map(&mut *handle) {
-                Ok(Response::Send(reply)) => self.send(&reply)?,
-                Ok(Response::Later) => self.is_waiting = true,
-                Ok(Response::Attach(reply, mode)) => {
+            let response = match serde_json::from_slice::<Request>(&line) {
+                Ok(request) => handle(request),
+                Err(error) => Response::Send(Reply::Error { error: format!("bad request: {error}") }),
+            };
+            match response {
+                Response::Send(reply) => self.send(&reply)?,
+                Response::Later => self.is_waiting = true,
+                Response::Attach(reply, mode) => {
                     self.send(&reply)?;
                     return Ok(ClientState::Attached(mode));
                 }
-                Err(error) => self.send(&Reply::Error { error: format!("bad request: {error}") })?,
             }
         }
         Ok(ClientState::Connected)

@@ -1,6 +1,9 @@
 //! Main loop of the shim while its container runs: copies the container's output to the log and to attached
 //! clients, and their input to the container, handles requests and reaps orphans, until the container's first
 //! process has exited.
+//!
+//! If the container was started for a client that is about to attach, as with `docker run`, its output is not
+//! read until that *first client* has attached, so that the client misses nothing.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -44,14 +47,16 @@ pub(crate) enum ExitStatus {
 /// State of the shim's main loop.
 pub(crate) struct Supervisor {
     signals: SignalFd,
+    /// Connections on which requests arrive.
     clients: Clients,
+    /// Clients that receive the container's output.
     attached: Vec<Attachment>,
     sources: Vec<OutputSource>,
     input: ContainerInput,
     is_terminal: bool,
     log: Log,
     started: StartedRecord,
-    /// Time until which output waits for the first client.
+    /// Time until which the output waits for the first client. `None` if it does not wait, or no longer.
     first_client_deadline: Option<Instant>,
     /// Process that kills the container when its lease expires, if it has a lease.
     fence: Option<Fence>,
@@ -102,10 +107,10 @@ impl Supervisor {
             if self.first_client_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 self.first_client_deadline = None;
             }
-            // While the output waits for the first client, the container counts as running, and its pid may
-            // still be used. So an exited first process is not reaped yet, which keeps the pid from being
-            // reused. Reaping does not wait for SIGCHLD, because the process may have exited before the
-            // signal could be received.
+            // While the output waits for the first client, requests still see a running container, and may
+            // signal its pid. So the first process is not reaped during that time, which keeps its pid from
+            // being reused. Afterwards, every iteration reaps, even without SIGCHLD: the process may have
+            // exited earlier.
             if self.first_client_deadline.is_none()
                 && let Some(exit_status) = self.reap_children()?
             {
@@ -146,7 +151,10 @@ impl Supervisor {
     pub(crate) fn flush_clients(&mut self) -> io::Result<()> {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
-            self.attached.iter_mut().for_each(Attachment::flush);
+            for client in &mut self.attached {
+                client.flush();
+            }
+            // Keeps only the clients that still have output to read and are still connected.
             self.attached.retain_mut(|client| !client.is_flushed() && client.check_disconnect().is_none());
             let remaining = deadline.saturating_duration_since(Instant::now());
             if self.attached.is_empty() || remaining.is_zero() {
@@ -158,6 +166,8 @@ impl Supervisor {
         }
     }
 
+    /// Waits until a descriptor that the loop can serve is ready, or until the output stops waiting for the
+    /// first client or for the log.
     fn wait_for_events(&self) -> io::Result<()> {
         let read = PollFlags::POLLIN;
         let sources = self.sources.iter().filter(|source| !self.is_blocked(source.stream));
@@ -180,14 +190,18 @@ impl Supervisor {
             || self.attached.iter().any(|client| client.blocks(stream))
     }
 
-    /// Copies available output of each stream that may be read now.
+    /// Copies available output of each stream that may be read now, and drops the streams that have ended.
     fn copy_output(&mut self) {
-        self.attached.iter_mut().for_each(Attachment::flush);
+        for client in &mut self.attached {
+            client.flush();
+        }
         let mut sources = std::mem::take(&mut self.sources);
         sources.retain_mut(|source| {
-            self.is_blocked(source.stream)
-                || source.copy_once(&mut self.log, &mut self.attached, OutputPhase::Running)
-                    != CopyResult::End
+            if self.is_blocked(source.stream) {
+                return true;
+            }
+            let result = source.copy_once(&mut self.log, &mut self.attached, OutputPhase::Running);
+            result != CopyResult::End
         });
         self.sources = sources;
     }
@@ -197,8 +211,9 @@ impl Supervisor {
         let started = &self.started;
         let terminal = if self.is_terminal { self.sources.first() } else { None };
         let attached = self.clients.handle_requests(|request| handle_request(request, started, terminal));
-        // If another client follows, the output waits for that client too.
-        if attached.iter().any(|client| !client.is_followed()) {
+        // The wait for the first client ends, unless the new client has announced that another one attaches
+        // next.
+        if attached.iter().any(|client| !client.expects_another_client()) {
             self.first_client_deadline = None;
         }
         self.attached.extend(attached);
@@ -211,12 +226,14 @@ impl Supervisor {
             if !self.input.can_accept_chunk() {
                 break;
             }
-            match client.read_input() {
-                Some(chunk) if !chunk.is_empty() => self.input.write(chunk),
-                // A terminal's input stays open for the next client, because users send end-of-file to a
-                // terminal with a key.
-                Some(_) if !self.is_terminal && client.closes_container_input() => self.input.close(),
-                Some(_) | None => {}
+            let Some(chunk) = client.read_input() else { continue };
+            let is_end_of_input = chunk.is_empty();
+            if !is_end_of_input {
+                self.input.write(chunk);
+            } else if !self.is_terminal && client.closes_container_input() {
+                // A terminal's input is never closed here, so the next client can use it. Users end the input
+                // of a terminal with Ctrl-D.
+                self.input.close();
             }
         }
     }
@@ -241,12 +258,14 @@ impl Supervisor {
         while let Ok(Some(_)) = self.signals.read_signal() {}
     }
 
-    /// Reaps all exited children: the container's first process, and orphans that the shim inherited.
+    /// Reaps all exited children: the container's first process, and orphans that the shim inherited. Returns
+    /// the status of the first process, or `None` if it still runs.
     fn reap_children(&self) -> io::Result<Option<ExitStatus>> {
         let mut exit_status = None;
         loop {
             let mut status = 0;
-            // nix reaps a child that was killed by a real-time signal, but then returns an error.
+            // This uses libc, because nix's `waitpid` returns an error for a child that a real-time signal
+            // killed.
             // SAFETY: `status` is valid for writes.
             let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
             if pid == self.started.pid && libc::WIFEXITED(status) {
@@ -304,6 +323,7 @@ fn wait<'a>(
 /// Handles a request while the container runs. `terminal` is the container's output if that is a terminal.
 fn handle_request(request: Request, started: &StartedRecord, terminal: Option<&OutputSource>) -> Response {
     let to_reply = |result: nix::Result<()>, what: &str| match result {
+        // ESRCH means that the process has just exited, which is no error for the client.
         Ok(()) | Err(nix::Error::ESRCH) => Reply::Done,
         Err(error) => Reply::Error { error: format!("{what}: {error}") },
     };
@@ -345,8 +365,11 @@ fn kill_with_real_time_signal(pid: i32, signal: i32) -> nix::Result<()> {
 /// Result of [`OutputSource::copy_once`].
 #[derive(PartialEq, Eq)]
 enum CopyResult {
+    /// Some output was copied, and more may be available.
     Copied,
+    /// No output is available now.
     Nothing,
+    /// The stream has ended.
     End,
 }
 

@@ -14,10 +14,11 @@ pub(super) fn set_in_network(pid: i32, parameters: &[(String, String)]) -> io::R
     }
     run_on_new_thread(|| {
         setns(File::open(format!("/proc/{pid}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
-        parameters.iter().try_for_each(|(name, value)| {
-            // Without dots, the path cannot lead out of `net`.
+        for (name, value) in parameters {
+            // Every dot becomes a slash, so the path has no `..` that could lead out of `/proc/sys/net`.
             fs::write(format!("/proc/sys/{}", name.replace('.', "/")), value)
-                .map_err(|error| io::Error::other(format!("{name}={value}: {error}")))
-        })
+                .map_err(|error| io::Error::other(format!("{name}={value}: {error}")))?;
+        }
+        Ok(())
     })
 }

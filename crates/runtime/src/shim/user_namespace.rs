@@ -39,8 +39,11 @@ const NAMESPACES: i32 = libc::CLONE_NEWUSER
     | libc::CLONE_NEWUTS
     | libc::CLONE_NEWCGROUP;
 
-/// Starts the process described by a file in the container and reports its pid. The started process becomes a
-/// child of this process, which must be a child subreaper.
+/// Starts a process in the container. `process` is a file with its OCI description, and `console` is the
+/// socket to which its terminal is sent, if it gets one. The started process becomes a child of this process,
+/// which must be a child subreaper.
+///
+/// The children write the pid or their errors to `report`, so `Ok` does not mean that the command runs.
 pub(super) fn start(
     config: &ShimConfig,
     bundle: &Path,
@@ -52,29 +55,19 @@ pub(super) fn start(
     let process: Process = read_json(process)?.context("the description of the process is missing")?;
     let started: Option<StartedRecord> = read_json(&bundle.join(STARTED))?;
     let container = open_pidfd(started.context("the container is not running")?.pid)?;
-    let capabilities = process.capabilities().as_ref().and_then(|caps| caps.bounding().clone());
-    let capabilities = capabilities.map(|caps| caps.iter().map(|cap| format!("CAP_{cap}")).collect());
     // The capabilities of the command take precedence over the capabilities of the container.
-    let executor = CommandExecutor { capabilities: capabilities.or(executor.capabilities), ..executor };
+    let capabilities = list_capabilities(&process).or(executor.capabilities);
+    let executor = CommandExecutor { capabilities, ..executor };
     // Uses the file name only, as the whole path may be too long for a socket address. The caller has changed
     // the current directory to the directory of the socket.
     let console =
         console.map(|path| UnixStream::connect(path.file_name().map_or(path, Path::new))).transpose();
     let console = console.context("cannot connect to the socket for the terminal")?;
     let cgroup_files = find_cgroup_files(config)?;
-    // Entering a pid namespace only affects child processes, so a second fork is needed.
     let child = fork_child(|| {
-        let entered = enter_container(&container, &cgroup_files, &process).and_then(|()| {
-            let command = fork_child(|| {
-                // Returns only on failure.
-                let result = exec_command(&process, console, &executor);
-                report.write_failure(&result.err().map_or_else(String::new, |error| format!("{error:#}")));
-                1
-            })?;
-            report.write_start(command.as_raw());
-            Ok(())
-        });
-        match entered {
+        let entered = enter_container(&container, &cgroup_files, &process);
+        // Entering a pid namespace only affects child processes, so a second fork is needed.
+        match entered.and_then(|()| fork_command(&process, console, &executor, report)) {
             Ok(()) => 0,
             Err(error) => {
                 report.write_failure(&format!("{error:#}"));
@@ -87,6 +80,29 @@ pub(super) fn start(
         WaitStatus::Exited(..) => Ok(()),
         other => bail!("the process that enters the container was killed: {other:?}"),
     }
+}
+
+/// Returns the names of the capabilities in the process's bounding set, such as `CAP_CHOWN`, if it has one.
+fn list_capabilities(process: &Process) -> Option<Vec<String>> {
+    let bounding = process.capabilities().as_ref()?.bounding().as_ref()?;
+    Some(bounding.iter().map(|capability| format!("CAP_{capability}")).collect())
+}
+
+/// Forks the process that executes the command, and reports its pid.
+fn fork_command(
+    process: &Process,
+    console: Option<UnixStream>,
+    executor: &CommandExecutor,
+    report: &StatusReport,
+) -> anyhow::Result<()> {
+    let command = fork_child(|| {
+        // Returns only on failure.
+        let result = exec_command(process, console, executor);
+        report.write_failure(&result.err().map_or_else(String::new, |error| format!("{error:#}")));
+        1
+    })?;
+    report.write_start(command.as_raw());
+    Ok(())
 }
 
 /// Returns the `cgroup.procs` files of the container's cgroup in all hierarchies.
@@ -109,7 +125,8 @@ fn enter_container(container: &OwnedFd, cgroup_files: &[PathBuf], process: &Proc
     for limit in process.rlimits().iter().flatten() {
         set_limit(&limit.typ().to_string(), limit.soft(), limit.hard())?;
     }
-    // The command inherits this request, which takes effect at its exec.
+    // This only requests the AppArmor profile. The command inherits the request, which takes effect at its
+    // exec.
     if let Some(profile) = process.apparmor_profile() {
         libcontainer::apparmor::apply_profile(profile)?;
     }
@@ -142,7 +159,8 @@ fn exec_command(
     let gid = Gid::from_raw(user.gid());
     setgroups(&groups).context("cannot set the groups")?;
     setresgid(gid, gid, gid).with_context(|| format!("cannot become group {gid}"))?;
-    // The capabilities are needed to load the system call filter, and dropped afterwards.
+    // Changing the user would drop the capabilities, but the executor needs them to load the system call
+    // filter, and drops them afterwards. So they are kept, and made effective again.
     prctl::set_keepcaps(true)?;
     setresuid(uid, uid, uid).with_context(|| format!("cannot become user {uid}"))?;
     let all = caps::read(None, CapSet::Permitted)?;
@@ -152,6 +170,7 @@ fn exec_command(
     }
     std::env::set_current_dir(process.cwd())
         .with_context(|| format!("cannot enter {}", process.cwd().display()))?;
+    // The executor takes a whole spec, but reads only its process.
     let mut spec = Spec::default();
     spec.set_process(Some(process.clone()));
     executor.exec(&spec)?;

@@ -14,7 +14,8 @@ use super::{Driver, LossCounter, now};
 use crate::logs::Stream;
 use crate::shim::process::{close_stdio, fork_child, wait_for};
 
-/// Header of each line in bytes: stream, time and length.
+/// Length in bytes of the header that precedes each line on the socket: the stream (1 byte; 0 for stdout, 1
+/// for stderr), the time (8) and the length of the line (4). Numbers are little-endian.
 const HEADER_SIZE: usize = 1 + 8 + 4;
 /// Longest wait for the driver to connect to its server.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +31,8 @@ const READY: u8 = 0;
 pub(super) enum WhenFull {
     /// Drop the lines.
     Drop,
-    /// Let the container wait while the driver still accepts lines.
+    /// Let the container wait. Lines are dropped only if the driver has accepted nothing for
+    /// `BLOCKED_TIMEOUT`.
     Wait,
 }
 
@@ -50,19 +52,20 @@ pub(super) struct BackgroundDriver {
 }
 
 impl BackgroundDriver {
-    /// Starts the process, which opens the driver itself.
+    /// Forks the process, which calls `open`, and waits until the driver is open. `capacity` is the size of
+    /// the buffer in bytes.
     pub(super) fn start(
         open: impl FnOnce() -> io::Result<Box<dyn Driver>>,
         capacity: u64,
         when_full: WhenFull,
     ) -> io::Result<Self> {
         let (shim_end, process_end) = UnixStream::pair()?;
-        let parent_fd = shim_end.as_raw_fd();
+        let shim_end_fd = shim_end.as_raw_fd();
         let process = fork_child(move || {
             close_stdio();
             // SAFETY: the child process has its own copy of the descriptor, while the parent continues to use
             // the original. The copy must be closed, or the child would never see the end of the stream.
-            unsafe { libc::close(parent_fd) };
+            unsafe { libc::close(shim_end_fd) };
             i32::from(run_driver(process_end, open).is_err())
         })?;
         let started = wait_until_ready(&shim_end);
@@ -84,13 +87,16 @@ impl BackgroundDriver {
         let buffered = self.buffer.len() - self.sent;
         // An empty buffer accepts every line, even one that exceeds the capacity.
         let is_full = buffered > 0 && buffered + HEADER_SIZE + line.len() > self.capacity;
-        // With `WhenFull::Wait`, the buffer may exceed its capacity: the caller then stops reading the
-        // container's output, so only lines arrive here that had been read before.
-        let accepts_more = self.when_full == WhenFull::Wait && Instant::now() < self.blocked_deadline();
-        if is_full && !accepts_more {
+        // With `WhenFull::Wait`, the buffer may exceed its capacity, but not by much: the caller sees
+        // `blocked_until` and stops reading the container's output, so only lines that it has read already
+        // follow.
+        let may_exceed_capacity =
+            self.when_full == WhenFull::Wait && Instant::now() < self.blocked_deadline();
+        if is_full && !may_exceed_capacity {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if buffered == 0 {
+            // The driver had nothing to do until now, so that time does not count as blocked.
             self.last_progress = Instant::now();
         }
         self.buffer.drain(..self.sent);
@@ -102,7 +108,7 @@ impl BackgroundDriver {
         self.flush()
     }
 
-    /// Sends as much as the socket accepts.
+    /// Sends as much as the socket accepts. After an error, the buffered data is dropped.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         while self.sent < self.buffer.len() {
             match self.socket.write(&self.buffer[self.sent..]) {
@@ -169,6 +175,7 @@ fn remaining_time(deadline: Instant) -> PollTimeout {
     PollTimeout::try_from(deadline.saturating_duration_since(Instant::now())).unwrap_or(PollTimeout::ZERO)
 }
 
+/// Waits for `READY` from the driver's process. Any other first byte is the start of its error message.
 fn wait_until_ready(mut process: &UnixStream) -> io::Result<()> {
     process.set_read_timeout(Some(START_TIMEOUT))?;
     let mut first = [0];
@@ -182,31 +189,31 @@ fn wait_until_ready(mut process: &UnixStream) -> io::Result<()> {
 }
 
 /// Main function of the process: passes every line to the driver until the stream ends.
-fn run_driver(mut from: UnixStream, open: impl FnOnce() -> io::Result<Box<dyn Driver>>) -> io::Result<()> {
+fn run_driver(mut shim: UnixStream, open: impl FnOnce() -> io::Result<Box<dyn Driver>>) -> io::Result<()> {
     let mut driver = match open() {
         Ok(driver) => driver,
-        Err(error) => return from.write_all(error.to_string().as_bytes()),
+        Err(error) => return shim.write_all(error.to_string().as_bytes()),
     };
-    from.write_all(&[READY])?;
+    shim.write_all(&[READY])?;
     let mut loss_counter = LossCounter::default();
     let mut header = [0; HEADER_SIZE];
     let mut line = Vec::new();
     loop {
         // A driver may hold lines back to send several at once, until `due` at the latest.
         if let Some(due) = driver.due() {
-            let readiness = poll(&mut [PollFd::new(from.as_fd(), PollFlags::POLLIN)], remaining_time(due));
+            let readiness = poll(&mut [PollFd::new(shim.as_fd(), PollFlags::POLLIN)], remaining_time(due));
             if Instant::now() >= due || readiness == Ok(0) {
                 driver.flush();
                 continue;
             }
         }
-        if from.read_exact(&mut header).is_err() {
+        if shim.read_exact(&mut header).is_err() {
             break;
         }
         let at = header[1..9].try_into().map_or(0, u64::from_le_bytes);
         let length = header[9..].try_into().map_or(0, u32::from_le_bytes);
         line.resize(usize::try_from(length).unwrap_or(0), 0);
-        if from.read_exact(&mut line).is_err() {
+        if shim.read_exact(&mut line).is_err() {
             // The shim was killed. Complete lines that the driver holds back must still be sent.
             break;
         }

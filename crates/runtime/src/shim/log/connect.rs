@@ -93,6 +93,7 @@ pub(super) fn connect_tls(
     timeout: Duration,
 ) -> io::Result<TlsStream> {
     let mut stream = connect_tcp(target, timeout)?;
+    // `logs.example:6514` becomes `logs.example`, and `[::1]:6514` becomes `::1`.
     let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
@@ -110,7 +111,7 @@ impl Backoff {
         Self(delays.with_factor(1.5).without_max_times().build())
     }
 
-    /// Waits before the next attempt. Each delay is half as long again as the previous one.
+    /// Waits before the next attempt. Each delay is 1.5 times the previous one, up to `max_delay`.
     pub(super) fn wait(&mut self) {
         std::thread::sleep(self.0.next().unwrap_or_default());
     }

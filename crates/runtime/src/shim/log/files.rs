@@ -25,9 +25,9 @@ struct LogFile {
 }
 
 impl LogFile {
-    /// Opens a file, which an earlier start of the container may have written. `complete_length` returns the
-    /// length of its complete entries: after a power failure, the rest may be damaged and would make the next
-    /// entries unreadable.
+    /// Opens a file, which an earlier start of the container may have written. A power failure can leave an
+    /// incomplete entry at its end, which would make the next entries unreadable. So the file is truncated to
+    /// the length of its complete entries, which `complete_length` calculates from the file and its size.
     fn open(path: &Path, complete_length: impl FnOnce(&File, u64) -> io::Result<u64>) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
         let mut size = file.metadata()?.len();
@@ -71,6 +71,8 @@ impl JsonFile {
         Ok(Self { config: config.clone(), file: LogFile::open(&path, json::complete_length)?, path })
     }
 
+    /// Renames `json.log.N` to `json.log.N+1`, oldest first, and `json.log` to `json.log.1`. The first rename
+    /// overwrites the oldest file that is kept. If only one file is kept, it is emptied instead.
     fn rotate(&mut self) -> io::Result<()> {
         let numbered = |n: u32| {
             let mut name = self.path.clone().into_os_string();
@@ -116,22 +118,26 @@ impl LocalFile {
     pub(super) fn open(config: &LogConfig) -> io::Result<Self> {
         // A container that is started again continues its log.
         let entries = fs::read_dir(&config.dir)?;
-        let numbers = entries.flatten().filter_map(|entry| parse_file_name(entry.file_name().to_str()?));
+        let existing = entries.flatten().filter_map(|entry| parse_file_name(entry.file_name().to_str()?));
         // A compressed file is complete, so the log continues in the next one.
-        let number =
-            numbers.map(|(number, is_compressed)| number + u64::from(is_compressed)).max().unwrap_or(1);
+        let writable =
+            existing.map(|(number, is_compressed)| if is_compressed { number + 1 } else { number });
+        let number = writable.max().unwrap_or(1);
         let file = LogFile::open(&config.dir.join(plain_file_name(number)), frame::complete_length)?;
         Ok(Self { config: config.clone(), number, file, compression: None })
     }
 
+    /// Continues in a new file, removes the file that exceeds `max_files`, and compresses the full one.
     fn rotate(&mut self) -> io::Result<()> {
         let full = self.number;
         let next = self.config.dir.join(plain_file_name(full + 1));
         self.file = LogFile::open(&next, frame::complete_length)?;
         self.number = full + 1;
         let max_files = u64::from(self.config.options.max_files.max(1));
-        if let Some(old) = self.number.checked_sub(max_files).filter(|old| *old > 0) {
-            for name in [plain_file_name(old), compressed_file_name(old)] {
+        // Files are numbered from 1. With `max_files` 3, starting file 7 keeps 5 to 7, and removes 4.
+        if self.number > max_files {
+            let removed = self.number - max_files;
+            for name in [plain_file_name(removed), compressed_file_name(removed)] {
                 if_exists(fs::remove_file(self.config.dir.join(name)))?;
             }
         }

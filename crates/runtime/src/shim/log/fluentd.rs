@@ -20,7 +20,9 @@ pub(super) struct Fluentd {
     /// Fields of every record.
     fields: BTreeMap<String, String>,
     connector: Connector,
+    /// `None` until the first line if the option `in_background` is set, and after an error.
     connection: Option<Box<dyn Connection>>,
+    /// Encoded message of the current line. It is kept for retries.
     message: Vec<u8>,
     /// Number of the last line. It is part of the id that the server acknowledges.
     number: u64,
@@ -37,7 +39,8 @@ impl Fluentd {
         Ok(Self { options, tag, fields, connector, connection, message: Vec::new(), number: 0 })
     }
 
-    /// Encodes the message and returns the expected acknowledgement.
+    /// Encodes a line into `self.message`. Returns the bytes with which the server will acknowledge it, which
+    /// are empty if acknowledgements are not requested.
     fn encode(&mut self, stream: Stream, line: &[u8], at: u64) -> io::Result<Vec<u8>> {
         use rmp::encode::{write_array_len, write_ext_meta, write_map_len, write_str, write_uint};
         let out = &mut self.message;
@@ -67,7 +70,9 @@ impl Fluentd {
         let mut expected = Vec::new();
         if self.options.acknowledged {
             self.number += 1;
-            // At most 31 bytes long, so that all MessagePack encoders write it in the same way.
+            // `chunk` is the protocol's name for the id of a message. `send` compares the acknowledgement
+            // byte by byte, so the id is at most 31 bytes long: all MessagePack encoders write such a string
+            // in the same way.
             let chunk = format!("{:x}-{:x}", at, self.number % (1 << 32));
             write_map_len(out, 1)?;
             write_str(out, "chunk")?;

@@ -90,7 +90,8 @@ impl Gelf {
         }
     }
 
-    /// Sends a string as one message. Returns `false` if it is too long for datagrams.
+    /// Sends a string as one message. Returns `false`, and sends nothing, if it would need more than
+    /// `MAX_PARTS` datagrams. That cannot happen with TCP.
     fn send(&mut self, stream: Stream, text: &str, at: u64) -> io::Result<bool> {
         let mut message = self.encode(stream, text, at)?;
         if let Server::Udp(_) = &self.server {
@@ -131,8 +132,8 @@ fn send_by_tcp(
     connection.flush()
 }
 
-/// Sends a message, in parts if it is too long for one datagram. `id` connects the parts. Returns `false` if
-/// there would be too many parts.
+/// Sends a message, in parts if it is too long for one datagram. The server joins the parts that have the
+/// same `id`. Returns `false` if there would be too many parts.
 fn send_datagrams(socket: &UdpSocket, message: &[u8], id: u64) -> io::Result<bool> {
     if message.len() <= MAX_DATAGRAM_SIZE {
         socket.send(message)?;
@@ -154,7 +155,7 @@ fn connect_udp(address: &str) -> io::Result<UdpSocket> {
     let with_address = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot send to the GELF server {address}: {error}"))
     };
-    // An IPv6 socket also reaches IPv4 servers, except where IPv6 is disabled.
+    // An IPv6 socket usually reaches IPv4 servers too. If it cannot be bound or connected, IPv4 is tried.
     let socket = UdpSocket::bind("[::]:0").or_else(|_| UdpSocket::bind("0.0.0.0:0")).map_err(with_address)?;
     match socket.connect(address) {
         Ok(()) => Ok(socket),
@@ -170,7 +171,11 @@ impl Driver for Gelf {
     fn write(&mut self, stream: Stream, line: &[u8], at: u64) -> io::Result<()> {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         // GELF does not allow an empty message.
-        if line.is_empty() || self.send(stream, &String::from_utf8_lossy(line), at)? {
+        if line.is_empty() {
+            return Ok(());
+        }
+        let was_sent = self.send(stream, &String::from_utf8_lossy(line), at)?;
+        if was_sent {
             return Ok(());
         }
         // The line is too long for one message, so each piece of it becomes a message. The time is also the

@@ -65,7 +65,8 @@ fn connect(path: &Path) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// Appends a field. A value with several lines is preceded by its length.
+/// Appends a field as `NAME=value\n`. A value that contains a line feed needs the binary form:
+/// `NAME\n`, its length in 8 bytes, and `value\n`.
 fn append_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {

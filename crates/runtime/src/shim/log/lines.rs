@@ -16,22 +16,24 @@ impl LineSplitter {
     /// rest.
     pub(crate) fn push(&mut self, mut bytes: &[u8], mut each: impl FnMut(&[u8])) {
         while !bytes.is_empty() {
+            // The current line is complete at its line feed, or when it has reached `MAX_LINE`.
             let free_bytes = MAX_LINE - self.partial.len();
-            let head = &bytes[..bytes.len().min(free_bytes)];
-            let newline = head.iter().position(|b| *b == b'\n');
-            let taken = newline.map_or(head.len(), |n| n + 1);
-            let is_complete = newline.is_some() || taken == free_bytes;
-            if is_complete && self.partial.is_empty() {
-                each(&head[..taken]);
+            let fitting = &bytes[..bytes.len().min(free_bytes)];
+            let line_feed = fitting.iter().position(|byte| *byte == b'\n');
+            let (piece, rest) = bytes.split_at(line_feed.map_or(fitting.len(), |index| index + 1));
+            let is_complete = line_feed.is_some() || piece.len() == free_bytes;
+            if !is_complete {
+                self.partial.extend_from_slice(piece);
+            } else if self.partial.is_empty() {
+                // The whole line is in `bytes`, so it need not be copied.
+                each(piece);
             } else {
-                self.partial.extend_from_slice(&head[..taken]);
-                if is_complete {
-                    each(&self.partial);
-                    self.partial.clear();
-                    self.partial.shrink_to(KEPT_CAPACITY);
-                }
+                self.partial.extend_from_slice(piece);
+                each(&self.partial);
+                self.partial.clear();
+                self.partial.shrink_to(KEPT_CAPACITY);
             }
-            bytes = &bytes[taken..];
+            bytes = rest;
         }
     }
 

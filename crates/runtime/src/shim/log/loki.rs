@@ -31,7 +31,8 @@ pub(super) struct Loki {
     batch_bytes: u64,
     /// Time at which the batch is sent, if it does not fill up earlier.
     due: Option<Instant>,
-    /// Lines that Loki does not have, until it accepts a note about them.
+    /// Lines that were dropped. The next batch begins with a note about them, and clears this if it is
+    /// accepted.
     lost: Option<LostLines>,
 }
 
@@ -81,10 +82,12 @@ impl Loki {
         json!({ "streams": streams })
     }
 
+    /// Sends a request once, and classifies the response.
     fn push(&mut self, body: &[u8]) -> Result<(), PushError> {
         let response = self.post(body).map_err(|error| PushError::Retryable(error.to_string()))?;
         let response = String::from_utf8_lossy(&response);
-        // The response begins like `HTTP/1.1 204 No Content`.
+        // The response begins like `HTTP/1.1 204 No Content`. After the prefix, `2..5` of `1 204 …` is the
+        // status.
         let status = response.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)?.parse::<u16>().ok());
         let text = response.split_once("\r\n\r\n").map_or("", |(_, text)| text.trim());
         let reason: String =
@@ -118,7 +121,8 @@ impl Loki {
         connection.flush()?;
         let mut response = Vec::new();
         let read = connection.take(MAX_RESPONSE).read_to_end(&mut response);
-        // Some servers reset the connection after a complete response.
+        // Some servers reset the connection after a complete response, so an error counts only if nothing was
+        // read.
         if response.is_empty() {
             read?;
         }
@@ -146,16 +150,15 @@ impl Loki {
     /// Sends the batch, with retries.
     fn try_to_send(&mut self) -> Result<(), PushError> {
         let body = self.build_body().to_string();
-        let first = self.options.min_backoff;
-        let longest = self.options.max_backoff;
-        let mut backoff = Backoff::new(first.to_duration(), longest.to_duration());
-        let mut attempts = 0;
+        let first_delay = self.options.min_backoff.to_duration();
+        let max_delay = self.options.max_backoff.to_duration();
+        let mut backoff = Backoff::new(first_delay, max_delay);
+        let is_unlimited = self.options.retries == 0;
+        let mut retries = 0;
         loop {
             match self.push(body.as_bytes()) {
-                Err(PushError::Retryable(_))
-                    if self.options.retries == 0 || attempts < self.options.retries =>
-                {
-                    attempts += 1;
+                Err(PushError::Retryable(_)) if is_unlimited || retries < self.options.retries => {
+                    retries += 1;
                     backoff.wait();
                 }
                 result => return result,

@@ -33,8 +33,11 @@ pub(super) struct Syslog {
     options: SyslogOptions,
     tag: String,
     host: String,
+    /// `None` while the server cannot be reached.
     server: Option<Server>,
-    last_failure: Option<Instant>,
+    /// Time of the last attempt to reconnect.
+    last_reconnect: Option<Instant>,
+    /// Buffer for the message of the current line.
     message: Vec<u8>,
 }
 
@@ -46,7 +49,7 @@ impl Syslog {
         })?;
         let tag = if config.options.tag.is_empty() { id.to_owned() } else { config.options.tag.clone() };
         let host = gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_else(|| "-".into());
-        Ok(Self { options, tag, host, server: Some(server), last_failure: None, message: Vec::new() })
+        Ok(Self { options, tag, host, server: Some(server), last_reconnect: None, message: Vec::new() })
     }
 
     fn format_message(&mut self, stream: Stream, line: &[u8], at: u64) {
@@ -62,7 +65,8 @@ impl Syslog {
             let mut formatted = Vec::new();
             time::format(&mut formatted, at);
             let time = String::from_utf8_lossy(&formatted);
-            // RFC 5424 allows at most microseconds.
+            // RFC 5424 allows at most microseconds, so 26 characters are kept: `2025-01-02T03:04:05.123456`.
+            // The dashes stand for the absent process id, message id and structured data.
             write!(out, "<{priority}>1 {}Z {host} {tag} - - - ", time.get(..26).unwrap_or_default())
         } else {
             let time = format_local_time(at);
@@ -73,6 +77,14 @@ impl Syslog {
             }
         };
         out.extend_from_slice(line);
+    }
+
+    /// Replaces the connection. If that fails, the driver is left without one.
+    fn reconnect(&mut self) -> io::Result<()> {
+        self.last_reconnect = Some(Instant::now());
+        self.server = None;
+        self.server = Some(connect(&self.options)?);
+        Ok(())
     }
 
     fn send(&mut self) -> io::Result<()> {
@@ -121,22 +133,24 @@ impl Driver for Syslog {
     /// Sends a line. The caller drops and counts lines that cannot be sent.
     fn write(&mut self, stream: Stream, line: &[u8], at: u64) -> io::Result<()> {
         if self.server.is_none() {
-            if self.last_failure.is_some_and(|last_failure| last_failure.elapsed() < RETRY_DELAY) {
+            if self.last_reconnect.is_some_and(|last_reconnect| last_reconnect.elapsed() < RETRY_DELAY) {
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            self.last_failure = Some(Instant::now());
-            self.server = Some(connect(&self.options)?);
+            self.reconnect()?;
         }
         self.format_message(stream, line, at);
         if self.send().is_ok() {
             return Ok(());
         }
-        // The server was probably restarted.
-        self.last_failure = Some(Instant::now());
-        self.server = None;
-        self.server = Some(connect(&self.options)?);
+        // The server was probably restarted, so the line is tried once more on a new connection. It is
+        // formatted again, because `send` may have added framing to the message.
+        self.reconnect()?;
         self.format_message(stream, line, at);
-        self.send().inspect_err(|_| self.server = None)
+        let sent = self.send();
+        if sent.is_err() {
+            self.server = None;
+        }
+        sent
     }
 
     fn finish(&mut self) {

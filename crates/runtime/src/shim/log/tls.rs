@@ -81,9 +81,10 @@ impl ServerTrust for Verifier {
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         match verify_chain(&parsed, &self.roots, intermediates, now) {
-            // `openssl req -x509` marks a self-signed certificate as a CA certificate. Rustls rejects such a
-            // certificate for a server, after it has checked its dates. Docker accepts it if the user has
-            // listed it.
+            // `openssl req -x509` marks a self-signed certificate as a CA certificate. Rustls rejects a CA
+            // certificate as a server's certificate, with the error `Other`, after it has checked the dates.
+            // Docker accepts such a certificate if the user has listed exactly this one, and so does this
+            // check. The name is still verified.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.listed.contains(certificate) => {}
             verified => verified?,
