@@ -86,8 +86,8 @@ pub struct ContainerSpec {
     pub block_io: BlockIo,
     /// Network namespace.
     pub network: Network,
-    /// Namespace for shared memory, semaphores and message queues. [`SharedNamespaces::ipc`] replaces a
-    /// private one.
+    /// IPC namespace, for shared memory, semaphores and message queues. Unless this is the host's, the
+    /// container joins the one in [`SharedNamespaces::ipc`] if that is set.
     #[serde(with = "crate::stored_keyword")]
     pub ipc: IpcMode,
     /// Use the host's pid namespace.
@@ -153,7 +153,8 @@ pub struct ContainerSpec {
     /// Namespaces shared with another container. Serialized as `joined`, its name in earlier versions.
     #[serde(default, rename = "joined")]
     pub shared_namespaces: SharedNamespaces,
-    /// Lease without which the container must not run.
+    /// Deadlines at which the shim kills the container unless the agent renews them. They fence a container
+    /// that writes to replicated volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<crate::lease::Lease>,
 }

@@ -1,11 +1,14 @@
-//! Stores an enum of the cluster's model as its keyword, for `#[serde(with = …)]`. The replicated state has
-//! the names of the variants instead, but files on nodes have keywords since version 0.1.
+//! Stores an enum of the cluster's model as its *keyword*, the word that users write for the value, such as
+//! `host`. For `#[serde(with = …)]`.
+//!
+//! The enums' own serialization, which the replicated state uses, writes the names of the variants. Files on
+//! nodes have had keywords since version 0.1, and must stay readable.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 use wharf_cluster::keywords::Keyword;
 
-/// Stored form of an empty keyword.
+/// Stored in place of an empty keyword, which stands for the enum's default value.
 const DEFAULT: &str = "default";
 
 pub(crate) fn serialize<T: Keyword, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {

@@ -86,27 +86,33 @@ impl Identity {
         let encoded = armoured.trim().strip_prefix("-----BEGIN AGE ENCRYPTED FILE-----")?;
         let encoded = encoded.strip_suffix("-----END AGE ENCRYPTED FILE-----")?;
         let file = STANDARD.decode(encoded.split_whitespace().collect::<String>()).ok()?;
-        // The MAC covers the header up to the three dashes.
-        let end = file.windows(5).position(|bytes| bytes == b"\n--- ")? + 4;
-        let (header, rest) = file.split_at(end);
-        let (mac, payload) = rest.split_at(rest.iter().position(|byte| *byte == b'\n')?);
+        // The MAC covers the header up to and including the three dashes. Then follows ` MAC\nPAYLOAD`.
+        let header_length = file.windows(5).position(|bytes| bytes == b"\n--- ")? + "\n---".len();
+        let (header, rest) = file.split_at(header_length);
+        let line_feed = rest.iter().position(|byte| *byte == b'\n')?;
+        let mac = &rest[..line_feed];
+        let payload = &rest[line_feed + 1..];
         let stanzas = std::str::from_utf8(header).ok()?.strip_prefix("age-encryption.org/v1\n")?;
-        let mut pairs = stanzas.lines().zip(stanzas.lines().skip(1));
+        // A stanza does not name its recipient, so each line `-> X25519 SHARE` is tried with the line after
+        // it.
+        let mut line_pairs = stanzas.lines().zip(stanzas.lines().skip(1));
         let file_key =
-            pairs.find_map(|(line, body)| self.unwrap_key(line.strip_prefix("-> X25519 ")?, body))?;
+            line_pairs.find_map(|(line, body)| self.unwrap_key(line.strip_prefix("-> X25519 ")?, body))?;
         let mac_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_key(&file_key, &[], b"header")?);
         hmac::verify(&mac_key, header, &STANDARD_NO_PAD.decode(mac.trim_ascii()).ok()?).ok()?;
-        let (salt, chunk) = payload.get(1..)?.split_at_checked(16)?;
+        let (salt, chunk) = payload.split_at_checked(16)?;
         // The nonce is the chunk's number (0), followed by a byte that is 1 for the last chunk.
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 1] = 1;
         open(&derive_key(&file_key, salt, b"payload")?, nonce, chunk.to_vec())
     }
 
-    /// Decrypts the file key in a stanza.
+    /// Decrypts the file key in a stanza. Returns `None` if the stanza is invalid, or for another key.
     fn unwrap_key(&self, share: &str, body: &str) -> Option<Vec<u8>> {
         let share = <[u8; 32]>::try_from(STANDARD_NO_PAD.decode(share).ok()?).ok()?;
         let shared = self.0.diffie_hellman(&PublicKey::from(share));
+        // age demands this check: a share of low order would make the secret all zeros, whatever the private
+        // key is.
         if !shared.was_contributory() {
             return None;
         }
@@ -116,7 +122,8 @@ impl Identity {
     }
 }
 
-/// Decrypts the data key of a file. Returns `None` if none of the identities is among its recipients.
+/// Decrypts the data key of a file. `encrypted_keys` has the armoured data key by recipient (public key).
+/// Returns `None` if none of the identities is among these recipients.
 ///
 /// # Errors
 /// If the data key for one of the identities is damaged.
@@ -144,6 +151,7 @@ fn derive_key(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Option<[u8; 32]> {
     Some(key)
 }
 
+/// Decrypts and authenticates a message with ChaCha20-Poly1305.
 fn open(key: &[u8; 32], nonce: [u8; NONCE_LEN], mut sealed: Vec<u8>) -> Option<Vec<u8>> {
     let key = LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).ok()?);
     Some(key.open_in_place(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed).ok()?.to_vec())

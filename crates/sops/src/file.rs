@@ -60,6 +60,7 @@ pub struct EncryptedFile {
     format: Format,
     documents: Vec<Map>,
     metadata: Map,
+    /// Encrypted data key by recipient.
     keys: BTreeMap<String, String>,
 }
 
@@ -84,23 +85,16 @@ impl EncryptedFile {
                 "it is one value of an encrypted file; encrypt its plain content with: sops encrypt",
             ));
         }
-        // An encrypted file is recognised by an encrypted value after a key that ends in `mac`.
-        let is_mac =
-            |at: usize| text[..at].trim_end_matches([' ', '\t', '"', '\'', ':', '=']).ends_with("mac");
-        if !text.match_indices(ENCRYPTED).any(|(at, _)| is_mac(at)) {
+        if !has_encrypted_mac(text) {
             return Ok(None);
         }
-        let (format, parsed) = if text.lines().any(|line| line.starts_with("sops_mac=")) {
-            (Format::Dotenv, Some(read::parse_dotenv(text)?))
-        } else if text.lines().any(|line| line == "[sops]") {
-            return Err(Error::new(
-                "INI is not supported; encrypt the file with: sops encrypt --input-type binary",
-            ));
-        } else if text.trim_start().starts_with('{') {
-            // YAML includes JSON, but for its tabs. These are never part of a string.
-            (Format::Json, read::parse_yaml(&text.replace('\t', " "))?)
-        } else {
-            (Format::Yaml, read::parse_yaml(text)?)
+        let format = detect_format(text)?;
+        let parsed = match format {
+            Format::Dotenv => Some(read::parse_dotenv(text)?),
+            // JSON is valid YAML, except that it may be indented with tabs. Replacing them changes no value,
+            // because JSON escapes the tabs in strings.
+            Format::Json | Format::Binary => read::parse_yaml(&text.replace('\t', " "))?,
+            Format::Yaml => read::parse_yaml(text)?,
         };
         let Some(Parsed { documents, metadata, keys }) = parsed else { return Ok(None) };
         // Only a prefix is compared, because dotenv flattens nested metadata into names such as
@@ -115,6 +109,7 @@ impl EncryptedFile {
                 "it has no recipient of age; add one with: sops rotate -i --add-age RECIPIENT FILE",
             ));
         }
+        // SOPS stores a binary file as JSON with the single key `data`.
         let has_only_data = documents.iter().flatten().map(|(key, _)| key.text.as_str()).eq(["data"]);
         let is_binary = format == Format::Json && has_only_data && !name.ends_with(".json");
         let format = if is_binary { Format::Binary } else { format };
@@ -153,8 +148,9 @@ impl EncryptedFile {
     /// If the file was changed, or has nested values.
     pub fn decrypt_variables(&self, key: &DataKey) -> Result<Vec<Variable>, Error> {
         let mut variables = list_variables(&self.decrypt_documents(key)?)?;
-        // SOPS stores the float 1.0 as 1, and adds the decimal again in variables. This applies only to YAML,
-        // because in JSON it also marks integers as floats.
+        // SOPS encrypts the float 1.0 as the text `1` with `type:float`, and prints `1.0` for such a
+        // variable. So the decimal is added here too, but only for YAML: in JSON, SOPS also marks real
+        // integers as floats.
         for (variable, (_, stored)) in variables.iter_mut().zip(self.documents.iter().flatten()) {
             if self.format == Format::Yaml
                 && matches!(stored, Value::Encrypted(text) if text.ends_with(",type:float]"))
@@ -184,6 +180,7 @@ impl EncryptedFile {
         })
     }
 
+    /// Returns the documents with all values decrypted, after checking them against the MAC.
     fn decrypt_documents(&self, key: &DataKey) -> Result<Vec<Map>, Error> {
         let field = |name: &str| find_text(&self.metadata, name).unwrap_or_default();
         let mut decryptor = Decryptor {
@@ -197,13 +194,36 @@ impl EncryptedFile {
             decryptor.hash.update(digest(&SHA256, b"sops").as_ref());
         }
         let mut documents = self.documents.clone();
-        documents.iter_mut().try_for_each(|map| decryptor.decrypt_map(map, ""))?;
+        for document in &mut documents {
+            decryptor.decrypt_map(document, "")?;
+        }
+        // The MAC is authenticated with the time of the last change, in place of a path.
         let stored = decrypt_value(&decryptor.cipher, field("mac"), field("lastmodified"));
         let computed = hex::encode_upper(decryptor.hash.finish());
         if stored.is_none_or(|(mac, _)| mac != computed.as_bytes()) {
             return Err(Error::damaged("its values do not match its MAC"));
         }
         Ok(documents)
+    }
+}
+
+/// Returns whether an encrypted value follows a key that ends in `mac`, as in `mac: ENC[…`, `"mac": "ENC[…`
+/// or `sops_mac=ENC[…`. Every file that SOPS has encrypted has one.
+fn has_encrypted_mac(text: &str) -> bool {
+    text.match_indices(ENCRYPTED)
+        .any(|(at, _)| text[..at].trim_end_matches([' ', '\t', '"', '\'', ':', '=']).ends_with("mac"))
+}
+
+/// Returns the syntax of an encrypted file. A binary file looks like JSON until it is parsed.
+fn detect_format(text: &str) -> Result<Format, Error> {
+    if text.lines().any(|line| line.starts_with("sops_mac=")) {
+        Ok(Format::Dotenv)
+    } else if text.lines().any(|line| line == "[sops]") {
+        Err(Error::new("INI is not supported; encrypt the file with: sops encrypt --input-type binary"))
+    } else if text.trim_start().starts_with('{') {
+        Ok(Format::Json)
+    } else {
+        Ok(Format::Yaml)
     }
 }
 
@@ -236,10 +256,13 @@ fn list_variables(documents: &[Map]) -> Result<Vec<Variable>, Error> {
 struct Decryptor {
     cipher: Cipher,
     hash: Context,
+    /// Unencrypted values are part of the MAC too. The setting `mac_only_encrypted` turns that off.
     hashes_plain_values: bool,
 }
 
 impl Decryptor {
+    /// Decrypts the values of a map in place. `path` has the keys above it, each followed by a colon, as in
+    /// `database:users:`. The items of a list have the path of the list.
     fn decrypt_map(&mut self, map: &mut Map, path: &str) -> Result<(), Error> {
         for (key, value) in map {
             let path = format!("{path}{}:", key.text);
@@ -262,7 +285,9 @@ impl Decryptor {
                 items.retain(
                     |item| !matches!(item, Value::Encrypted(text) if text.ends_with(",type:comment]")),
                 );
-                items.iter_mut().try_for_each(|item| self.decrypt(item, path))?;
+                for item in items {
+                    self.decrypt(item, path)?;
+                }
             }
             Value::Encrypted(text) => {
                 let damaged =
@@ -271,6 +296,7 @@ impl Decryptor {
                 self.hash.update(&plain);
                 let decrypted = match kind {
                     "str" | "bytes" => Value::Text(plain),
+                    // SOPS encrypts booleans as `True` and `False`.
                     "bool" => Value::Plain(String::from_utf8_lossy(&plain).to_lowercase()),
                     _ => Value::Plain(String::from_utf8_lossy(&plain).into_owned()),
                 };

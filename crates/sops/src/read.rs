@@ -20,6 +20,7 @@ pub(crate) struct Parsed {
     pub(crate) keys: BTreeMap<String, String>,
 }
 
+/// Parses lines of `NAME=VALUE`. Names that begin with `sops_` are metadata, and lose this prefix.
 pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
     // Git may have converted all line endings to CRLF, which shows in the line with the MAC. Otherwise, a
     // carriage return belongs to its value.
@@ -40,7 +41,13 @@ pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
         let key = Key { text: name.to_owned(), is_quoted: false, line: index + 1 };
         map.push((key, Value::from_text(value.replace("\\n", "\n"))));
     }
-    // Each recipient has the entries `age__list_N__map_recipient` and `age__list_N__map_enc`.
+    let keys = list_dotenv_keys(&metadata);
+    Ok(Parsed { documents: vec![values], metadata, keys })
+}
+
+/// Returns the encrypted data key by recipient. In dotenv, recipient number N has the two entries
+/// `age__list_N__map_recipient` and `age__list_N__map_enc`.
+fn list_dotenv_keys(metadata: &Map) -> BTreeMap<String, String> {
     let fields: BTreeMap<&str, &str> =
         metadata.iter().filter_map(|(key, value)| Some((key.text.as_str(), value.as_text()?))).collect();
     let keys = fields.iter().filter_map(|(name, recipient)| {
@@ -48,11 +55,10 @@ pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
         let key = fields.get(format!("age__list_{number}__map_enc").as_str())?;
         Some(((*recipient).to_owned(), (*key).to_owned()))
     });
-    let keys = keys.collect();
-    Ok(Parsed { documents: vec![values], metadata, keys })
+    keys.collect()
 }
 
-/// Parses YAML or JSON. Returns `None` if the text has no key `sops` at its top.
+/// Parses YAML or JSON. Returns `None` if a document is no map, or none has the key `sops` at its top.
 pub(crate) fn parse_yaml(text: &str) -> Result<Option<Parsed>, Error> {
     let options = options! {
         emit_comments: false,
@@ -68,7 +74,8 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Option<Parsed>, Error> {
             (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
             (event, line) => {
                 let Value::Map(mut map) = reader.read_value(event, line, 0)? else { return Ok(None) };
-                // Each document has the same metadata.
+                // The key `sops` is removed from each document. All have the same metadata, so the first is
+                // kept.
                 if let Some(index) = map.iter().position(|(key, _)| key.text == "sops")
                     && let (_, Value::Map(found)) = map.remove(index)
                 {
@@ -78,10 +85,11 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Option<Parsed>, Error> {
             }
         }
     }
-    Ok(metadata.map(|metadata| Parsed { documents, keys: list_keys(&metadata), metadata }))
+    Ok(metadata.map(|metadata| Parsed { documents, keys: list_yaml_keys(&metadata), metadata }))
 }
 
-fn list_keys(metadata: &Map) -> BTreeMap<String, String> {
+/// Returns the encrypted data key by recipient, from the list `age` with entries `{recipient, enc}`.
+fn list_yaml_keys(metadata: &Map) -> BTreeMap<String, String> {
     let Some(Value::List(entries)) = find(metadata, "age") else { return BTreeMap::new() };
     let read = |entry: &Value| {
         let Value::Map(entry) = entry else { return None };
@@ -102,6 +110,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads the value that begins with `event`, including all values nested in it.
     fn read_value(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Value, Error> {
         match event {
             Event::Scalar(text, style, ..) => Ok(match Value::from_text(text.to_string()) {
@@ -135,7 +144,7 @@ impl<'a> Reader<'a> {
                     map.push((key, self.read_value(event, line, depth + 1)?));
                 }
             }
-            // SOPS writes no aliases.
+            // An alias, which SOPS never writes, or a collection that is nested too deeply.
             _ => Err(create_syntax_error(line)),
         }
     }

@@ -1,4 +1,5 @@
-//! Content of a file, in the order of the file.
+//! Tree of the keys and values of a YAML, JSON or dotenv file. Maps keep the order of the file, because SOPS
+//! hashes the values in this order to detect changes.
 
 /// Start of an encrypted value.
 pub(crate) const ENCRYPTED: &str = "ENC[AES256_GCM,";

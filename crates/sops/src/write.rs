@@ -39,7 +39,7 @@ fn quote(text: &str) -> String {
     quoted
 }
 
-/// Returns a scalar or an empty collection.
+/// Formats a scalar or an empty collection. Returns `None` for a collection with members.
 fn format_leaf(value: &Value) -> Option<String> {
     match value {
         Value::Null => Some("null".to_owned()),
@@ -50,6 +50,7 @@ fn format_leaf(value: &Value) -> Option<String> {
     }
 }
 
+/// Returns the members of a collection. Those of a list have no key.
 fn list_members(value: &Value) -> Vec<(Option<&Key>, &Value)> {
     match value {
         Value::List(items) => items.iter().map(|item| (None, item)).collect(),
@@ -60,25 +61,25 @@ fn list_members(value: &Value) -> Vec<(Option<&Key>, &Value)> {
 
 fn write_json(text: &mut String, value: &Value, depth: usize) {
     if let Some(leaf) = format_leaf(value) {
-        return text.push_str(&leaf);
+        text.push_str(&leaf);
+        return;
     }
     let (open, close) = if matches!(value, Value::List(_)) { ("[", "]") } else { ("{", "}") };
     for (index, (key, member)) in list_members(value).into_iter().enumerate() {
         let key = key.map(|key| quote(&key.text) + ": ").unwrap_or_default();
-        text.extend([
-            if index == 0 { open } else { "," },
-            "\n",
-            "\t".repeat(depth + 1).as_str(),
-            key.as_str(),
-        ]);
+        text.push_str(if index == 0 { open } else { "," });
+        text.extend(["\n", "\t".repeat(depth + 1).as_str(), key.as_str()]);
         write_json(text, member, depth + 1);
     }
     text.extend(["\n", "\t".repeat(depth).as_str(), close]);
 }
 
+/// Appends a value after its `key:` or `-`: a leaf on the same line, and each member of a collection on a new
+/// one.
 fn write_yaml(text: &mut String, value: &Value, depth: usize) {
     if let Some(leaf) = format_leaf(value) {
-        return text.extend([" ", leaf.as_str()]);
+        text.extend([" ", leaf.as_str()]);
+        return;
     }
     for (key, member) in list_members(value) {
         let start = match key {

@@ -35,20 +35,20 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// Begins every HTTP client. It offers HTTP/2 only if `tls` lists that protocol, and ignores the builder's
-/// own settings for TLS.
+/// Returns the builder from which every HTTP client is made. The client offers HTTP/2 only if `tls` lists
+/// that protocol, and ignores the builder's own settings for TLS.
 pub fn prepare_client(tls: ClientConfig) -> ClientBuilder {
     Client::builder().tls_backend_preconfigured(tls)
 }
 
-/// Creates a client that trusts the machine's authorities and those in `ca_pem`, and uses no proxy. This
-/// reads files.
+/// Creates a client that delivers data to a server. It trusts the machine's CAs and those in `ca_pem`,
+/// follows no redirects, and uses no proxy. This reads files.
 pub fn create_delivery_client(ca_pem: &str, timeout: Duration) -> Result<Client, HttpError> {
     Ok(prepare_delivery_client(ca_pem, timeout)?.no_proxy().build()?)
 }
 
-/// Creates such a client for the server at `url`. It follows `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`,
-/// unless the server is on this machine.
+/// Creates a client like [`create_delivery_client`] for the server at `url`, but one that follows
+/// `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, unless the server is on this machine.
 pub fn create_internet_client(url: &str, ca_pem: &str, timeout: Duration) -> Result<Client, HttpError> {
     if Url::parse(url).is_ok_and(|url| is_loopback(&url)) {
         return create_delivery_client(ca_pem, timeout);
@@ -56,7 +56,8 @@ pub fn create_internet_client(url: &str, ca_pem: &str, timeout: Duration) -> Res
     Ok(prepare_delivery_client(ca_pem, timeout)?.build()?)
 }
 
-/// Creates such a client without a proxy, for which the name `host` has only these addresses.
+/// Creates a client like [`create_delivery_client`] that does not resolve `host`, but connects to
+/// `addresses`.
 pub fn create_pinned_client(
     host: &str,
     addresses: &[SocketAddr],
@@ -69,7 +70,7 @@ pub fn create_pinned_client(
 fn prepare_delivery_client(ca_pem: &str, timeout: Duration) -> Result<ClientBuilder, HttpError> {
     let mut roots = parse_authorities(ca_pem)?;
     add_system_roots(&mut roots);
-    // A redirect would turn the request into one without a body, whose success would lose the data.
+    // A redirect can turn the request into one without a body. Its success would hide that the data was lost.
     Ok(prepare_client(configure_anonymous_client(roots)?).redirect(redirect::Policy::none()).timeout(timeout))
 }
 

@@ -13,7 +13,8 @@ pub fn add_system_roots(roots: &mut RootCertStore) {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
 }
 
-/// Parses the certificates of authorities. Only an empty text may have none.
+/// Parses CA certificates in PEM form. An empty text gives an empty store. Any other text without a usable
+/// certificate is an error.
 pub fn parse_authorities(ca_pem: &str) -> Result<RootCertStore, NoCertificate> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).map_while(Result::ok));

@@ -1,4 +1,4 @@
-//! Clients that decide themselves which servers they trust.
+//! TLS clients with their own rule for which servers they trust, in place of the usual check of CA and name.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::{PROVIDER, configure_client};
 /// Rule for the certificates of servers. The handshake also checks that the server has the key of the first
 /// certificate.
 pub trait ServerTrust: Debug + Send + Sync + 'static {
-    /// Checks the certificates that the server `name` has sent.
+    /// Checks the certificates that the server `name` has sent: its own (`first`) and the rest of its chain.
     fn verify(
         &self,
         first: &CertificateDer<'_>,

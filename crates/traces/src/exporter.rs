@@ -45,17 +45,20 @@ impl Exporter {
         Self::from_variables(program, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
+    /// Does the work of [`Self::from_environment`]. `read` returns the value of a variable.
     fn from_variables(program: &str, read: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>> {
         let has_value = |name, value| read(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
         if has_value("OTEL_SDK_DISABLED", "true") || has_value("OTEL_TRACES_EXPORTER", "none") {
             return Ok(None);
         }
+        // The variable for traces is a complete URL. The general one is only the base.
         let url = read("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(|| {
             Some(format!("{}/v1/traces", read("OTEL_EXPORTER_OTLP_ENDPOINT")?.trim_end_matches('/')))
         });
         let Some(url) = url else { return Ok(None) };
         let url = Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.context("OTEL_EXPORTER_OTLP_ENDPOINT: must be a URL such as http://collector:4318")?;
+        // Each option has a variable for traces, which overrides the general one.
         let read_option = |name| {
             read(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
                 .or_else(|| read(&format!("OTEL_EXPORTER_OTLP_{name}")))
@@ -78,12 +81,14 @@ impl Exporter {
                 .with_context(|| format!("OTEL_EXPORTER_OTLP_CERTIFICATE: cannot read {path}"))
         };
         let ca_pem = read_option("CERTIFICATE").map(read_file).transpose()?.unwrap_or_default();
-        let mut resource: BTreeMap<String, String> =
-            [("service.name", program), ("service.version", env!("CARGO_PKG_VERSION"))]
-                .map(|(key, value)| (key.into(), value.into()))
-                .into();
+        // Later sources override earlier ones.
+        let mut resource = BTreeMap::new();
+        resource.insert("service.name".to_owned(), program.to_owned());
+        resource.insert("service.version".to_owned(), env!("CARGO_PKG_VERSION").to_owned());
         resource.extend(parse_pairs(read("OTEL_RESOURCE_ATTRIBUTES")));
-        resource.extend(read("OTEL_SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
+        if let Some(name) = read("OTEL_SERVICE_NAME") {
+            resource.insert("service.name".to_owned(), name);
+        }
         Ok(Some(Exporter {
             url,
             headers,

@@ -26,24 +26,29 @@ impl SpanContext {
         let span = decode(parts.next()?)?;
         let [flags] = decode(parts.next()?)?;
         // Version 0xff is invalid. Version 0 has exactly four fields, and later versions may add more.
-        let is_complete = version != 0xff && (version > 0 || parts.next().is_none());
-        (is_complete && trace != [0; 16] && span != [0; 8]).then_some(SpanContext {
-            trace,
-            span,
-            is_sampled: flags & 1 == 1,
-        })
+        let is_version_valid = version != 0xff && (version > 0 || parts.next().is_none());
+        // Ids of all zeros are invalid.
+        if !is_version_valid || trace == [0; 16] || span == [0; 8] {
+            return None;
+        }
+        Some(SpanContext { trace, span, is_sampled: flags & 1 == 1 })
     }
 }
 
+/// Decodes exactly `N` bytes from hexadecimal digits. The standard allows only lower case.
 fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+    if text.bytes().any(|digit| digit.is_ascii_uppercase()) {
+        return None;
+    }
     let mut bytes = [0; N];
-    (!text.bytes().any(|digit| digit.is_ascii_uppercase()) && hex::decode_to_slice(text, &mut bytes).is_ok())
-        .then_some(bytes)
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    Some(bytes)
 }
 
 fn generate_id<const N: usize>() -> [u8; N] {
     let mut id = [1; N];
-    // Without random numbers, traces are mixed up. That must not stop the work that they describe.
+    // If this fails, the id stays all ones, which is valid but not unique. Traces are then mixed up, but that
+    // must not stop the work that they describe.
     let _ = SystemRandom::new().fill(&mut id);
     id
 }

@@ -22,22 +22,25 @@ pub(crate) fn build_oci_block_io(
     if *limits == BlockIo::default() {
         return Ok(None);
     }
+    // The controller is called `blkio` in cgroup v1, and `io` in v2.
     if !host.has_controller("blkio") && !host.has_controller("io") {
         let reason =
             "cannot limit block devices (blkio_config): its blkio cgroup controller is not available";
         return Err(SpecError::Host(reason.to_owned()));
     }
-    let IoWeights { total, by_device } = host.io_weights;
-    if (limits.weight.is_some() && !total) || (!limits.device_weights.is_empty() && !by_device) {
+    let IoWeights { total: supports_weight, by_device: supports_device_weights } = host.io_weights;
+    let ignores_weight = limits.weight.is_some() && !supports_weight;
+    let ignores_device_weights = !limits.device_weights.is_empty() && !supports_device_weights;
+    if ignores_weight || ignores_device_weights {
         tracing::warn!(
             "the kernel does not support weights for block devices: ignoring those of a container"
         );
     }
     let mut builder = LinuxBlockIoBuilder::default();
-    if total && let Some(weight) = limits.weight {
+    if supports_weight && let Some(weight) = limits.weight {
         builder = builder.weight(weight);
     }
-    let weights: Vec<LinuxWeightDevice> = if by_device {
+    let weights: Vec<LinuxWeightDevice> = if supports_device_weights {
         limits.device_weights.iter().map(convert_weight).collect::<Result<_, _>>()?
     } else {
         Vec::new()

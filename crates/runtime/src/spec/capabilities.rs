@@ -27,8 +27,13 @@ pub const DEFAULT_CAPABILITIES: [&str; 14] = [
 /// Returns the names (`CAP_...`) of the default capabilities, with those in `add` and without those in
 /// `drop`.
 ///
-/// `ALL` in `add` adds all capabilities that this host can grant. `ALL` in `drop` removes all except those
-/// named in `add`. `ALL` in both adds all except those named in `drop`.
+/// `available` has the capabilities that this host can grant. The starting set depends on the name `ALL`:
+///
+/// * in `add`, or in both lists: all available capabilities
+/// * only in `drop`: none
+/// * in neither: the available ones of Docker's defaults
+///
+/// The other names are applied to that set. A name in both lists is granted.
 pub(crate) fn choose_capabilities(
     add: &[String],
     drop: &[String],

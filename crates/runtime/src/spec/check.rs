@@ -39,6 +39,7 @@ pub(crate) fn check_fields(spec: &ContainerSpec) -> Result<(), SpecError> {
         }
     }
     if let Some(invalid) = spec.env.iter().find(|e| e.split_once('=').is_none_or(|(key, _)| key.is_empty())) {
+        // The error shows only the beginning of the entry, and never a value after `=`.
         let key: String = invalid.chars().take_while(|c| *c != '=').take(40).collect();
         return Err(SpecError::field("environment", format!("{key:?} must have the form KEY=value")));
     }
@@ -66,13 +67,14 @@ pub(crate) fn check_fields(spec: &ContainerSpec) -> Result<(), SpecError> {
 
 /// Rejects settings that need the host's root privileges if the agent does not have them.
 pub(crate) fn check_privileges(spec: &ContainerSpec, host: &HostFacts) -> Result<(), SpecError> {
+    // Ends the sentence "the agent …" in errors.
     let missing_privilege = match host.user_namespace {
         Some(namespace) if namespace.is_rootless => "runs without root",
         Some(_) => "runs in an unprivileged container",
         None => "does not have CAP_SYS_RESOURCE",
     };
-    let is_unprivileged = !host.may_raise_limits();
-    if spec.oom_score_adj.is_some_and(|score| score < 0) && is_unprivileged {
+    let may_raise_limits = host.may_raise_limits();
+    if spec.oom_score_adj.is_some_and(|score| score < 0) && !may_raise_limits {
         let reason = "cannot protect a container from the OOM killer (oom_score_adj below 0): the agent does not have \
                           CAP_SYS_RESOURCE";
         return Err(SpecError::Host(reason.to_owned()));
@@ -82,13 +84,17 @@ pub(crate) fn check_privileges(spec: &ContainerSpec, host: &HostFacts) -> Result
             "cannot set a NIS domain name (domainname): its agent {missing_privilege}"
         )));
     }
-    if !is_unprivileged {
+    if may_raise_limits {
         return Ok(());
     }
+    // The container inherits the agent's hard limits, and can only lower them.
     for ulimit in &spec.ulimits {
+        // An unknown name is rejected elsewhere, by `build_oci_rlimits`.
         let resource = find_kernel_resource(&format!("RLIMIT_{}", ulimit.name.to_ascii_uppercase()));
-        let limit = resource.and_then(|resource| Some(getrlimit(resource).ok()?.1));
-        if let Some(limit) = limit.filter(|limit| ulimit.hard > *limit) {
+        if let Some(resource) = resource
+            && let Ok((_soft, limit)) = getrlimit(resource)
+            && ulimit.hard > limit
+        {
             let name = &ulimit.name;
             let reason = format!(
                 "cannot raise ulimit {name} above {limit}, the limit of its agent, which {missing_privilege}"

@@ -1,5 +1,5 @@
 //! Mounts and hooks that devices need, such as the libraries of a GPU's driver. They come from the container
-//! edits of a device's CDI specification.
+//! edits in a device's specification for the Container Device Interface (CDI).
 
 use std::path::PathBuf;
 
@@ -38,6 +38,7 @@ pub struct DeviceHook {
     pub timeout: Option<i64>,
 }
 
+/// Converts a device's mount. It is a bind mount if its options say so, or if it has no filesystem type.
 pub(super) fn convert_mount(mount: &DeviceMount) -> Result<OciMount, SpecError> {
     let is_bind = |option: &String| option == "bind" || option == "rbind";
     let mut options = mount.options.clone();
@@ -54,20 +55,18 @@ pub(super) fn convert_hooks(device_hooks: &[DeviceHook]) -> Result<Option<Hooks>
     if device_hooks.is_empty() {
         return Ok(None);
     }
+    let select = |point: &str| {
+        let selected: Vec<Hook> =
+            device_hooks.iter().filter(|hook| hook.point == point).map(convert_hook).collect();
+        (!selected.is_empty()).then_some(selected)
+    };
     let mut hooks = Hooks::default();
-    for point in ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"] {
-        let selected =
-            device_hooks.iter().filter(|hook| hook.point == point).map(convert_hook).collect::<Vec<Hook>>();
-        let selected = (!selected.is_empty()).then_some(selected);
-        match point {
-            "prestart" => hooks.set_prestart(selected),
-            "createRuntime" => hooks.set_create_runtime(selected),
-            "createContainer" => hooks.set_create_container(selected),
-            "startContainer" => hooks.set_start_container(selected),
-            "poststart" => hooks.set_poststart(selected),
-            _ => hooks.set_poststop(selected),
-        };
-    }
+    hooks.set_prestart(select("prestart"));
+    hooks.set_create_runtime(select("createRuntime"));
+    hooks.set_create_container(select("createContainer"));
+    hooks.set_start_container(select("startContainer"));
+    hooks.set_poststart(select("poststart"));
+    hooks.set_poststop(select("poststop"));
     Ok(Some(hooks))
 }
 

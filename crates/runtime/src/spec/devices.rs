@@ -73,17 +73,15 @@ pub(crate) fn find_oci_devices(spec: &ContainerSpec) -> Result<Vec<GrantedDevice
         permissions: "rwm".into(),
         rights: DeviceRights::default(),
     };
-    let all_devices = spec.privileged.then_some(&dev_directory);
-    for device in all_devices.into_iter().chain(&spec.devices) {
+    // A privileged container gets all of `/dev`. It comes first, so that the spec's own devices can override
+    // it.
+    let privileged_devices = spec.privileged.then_some(&dev_directory);
+    for device in privileged_devices.into_iter().chain(&spec.devices) {
         check_target(&device.target)?;
         let mut found = Vec::new();
         collect_devices(&device.source, &device.target, &device.permissions, 0, &mut found)?;
         for GrantedDevice { node, .. } in &mut found {
-            let DeviceRights { mode, uid, gid } = device.rights;
-            let host_mode = node.file_mode();
-            let host_uid = node.uid();
-            let host_gid = node.gid();
-            node.set_file_mode(mode.or(host_mode)).set_uid(uid.or(host_uid)).set_gid(gid.or(host_gid));
+            override_rights(node, device.rights);
         }
         if found.is_empty() && !spec.privileged {
             let reason = format!("{} contains no devices on this host", device.source.display());
@@ -99,6 +97,14 @@ pub(crate) fn find_oci_devices(spec: &ContainerSpec) -> Result<Vec<GrantedDevice
     Ok(granted)
 }
 
+/// Replaces the host's permissions and owner of a device node with those that `rights` sets.
+fn override_rights(node: &mut LinuxDevice, rights: DeviceRights) {
+    let mode = rights.mode.or(node.file_mode());
+    let uid = rights.uid.or(node.uid());
+    let gid = rights.gid.or(node.gid());
+    node.set_file_mode(mode).set_uid(uid).set_gid(gid);
+}
+
 fn check_target(target: &Path) -> Result<(), SpecError> {
     let is_plain = target.components().all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
     if is_plain && target.starts_with(DEV) {
@@ -108,8 +114,14 @@ fn check_target(target: &Path) -> Result<(), SpecError> {
     Err(SpecError::field("devices", reason))
 }
 
-/// Adds the device at `source` or, for a directory, all devices below it. `depth` is 0 for the path in the
-/// spec. As in Docker, other files in a directory are ignored.
+/// Adds the device at `source` or, for a directory, all devices below it. `depth` is 0 for the path that the
+/// spec names. That path is treated more strictly than the files that the search finds, as in Docker:
+///
+/// | file | named in the spec | found in a directory |
+/// |---|---|---|
+/// | symbolic link | followed | ignored |
+/// | missing, or neither device nor directory | error | ignored |
+/// | one of `STANDARD_DEVICES` | added | ignored |
 fn collect_devices(
     source: &Path,
     target: &Path,
@@ -118,11 +130,11 @@ fn collect_devices(
     found: &mut Vec<GrantedDevice>,
 ) -> Result<(), SpecError> {
     let device_error = |e: std::io::Error| SpecError::field("devices", format!("{}: {e}", source.display()));
-    // Follows a symbolic link only at the given path, not in directories.
-    let metadata = if depth == 0 { fs::metadata(source) } else { fs::symlink_metadata(source) };
+    let is_named_in_spec = depth == 0;
+    let metadata = if is_named_in_spec { fs::metadata(source) } else { fs::symlink_metadata(source) };
     let metadata = match metadata {
         // The file may have been removed since its directory was read.
-        Err(_) if depth > 0 => return Ok(()),
+        Err(_) if !is_named_in_spec => return Ok(()),
         other => other.map_err(device_error)?,
     };
     let kind = metadata.file_type();
@@ -141,17 +153,17 @@ fn collect_devices(
         }
         return Ok(());
     }
-    let typ = match (kind.is_char_device(), kind.is_block_device()) {
-        (true, _) => LinuxDeviceType::C,
-        (_, true) => LinuxDeviceType::B,
-        _ if depth > 0 => return Ok(()),
-        _ => {
-            let reason = format!("{} is neither a device nor a directory", source.display());
-            return Err(SpecError::field("devices", reason));
-        }
+    let typ = if kind.is_char_device() {
+        LinuxDeviceType::C
+    } else if kind.is_block_device() {
+        LinuxDeviceType::B
+    } else if is_named_in_spec {
+        let reason = format!("{} is neither a device nor a directory", source.display());
+        return Err(SpecError::field("devices", reason));
+    } else {
+        return Ok(());
     };
-    // A standard device is only skipped in a directory, and not if the spec names the device itself.
-    if depth > 0 && STANDARD_DEVICES.iter().any(|path| target == Path::new(path)) {
+    if !is_named_in_spec && STANDARD_DEVICES.iter().any(|path| target == Path::new(path)) {
         return Ok(());
     }
     let number = |part: u64| i64::try_from(part).map_err(|e| SpecError::field("devices", e.to_string()));
@@ -170,7 +182,7 @@ fn collect_devices(
 }
 
 /// Returns the rules of the devices cgroup: deny everything except the granted devices and the spec's own
-/// rules.
+/// rules. A privileged container may use all devices.
 pub(crate) fn build_oci_rules(
     spec: &ContainerSpec,
     granted: &[GrantedDevice],

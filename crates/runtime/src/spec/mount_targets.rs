@@ -7,6 +7,11 @@
 //!   would follow it.
 //! * A target resolves to `/`. That mount would replace the root filesystem, and could bring such a link.
 //! * A target is in `/proc`. That mount could present other files to the runtime as files of the kernel.
+//!
+//! The check also finds *nested* targets, whose path leads through an earlier bind mount. For example, with a
+//! volume at `/data`, the target `/data/cache` is nested. Another container that shares the volume could
+//! replace `cache` by a link after this check. `pin_nested_targets` in `client/bundle.rs` prevents that the
+//! runtime follows such a link.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -19,7 +24,8 @@ use super::error::SpecError;
 
 /// Largest number of links in one path, as in Linux.
 const MAX_LINKS: usize = 40;
-/// Files in `/proc` that may be replaced, as in Docker. LXCFS does that.
+/// Files in `/proc` that a mount may replace, as in Docker. LXCFS does that, to show a container its own
+/// limits.
 const REPLACEABLE_IN_PROC: [&str; 11] = [
     "cpuinfo",
     "diskstats",
@@ -34,25 +40,25 @@ const REPLACEABLE_IN_PROC: [&str; 11] = [
     "uptime",
 ];
 
-/// Targets that lead through a mounted directory. Another container may change its links after the check.
+/// Mounts with nested targets. All indexes refer to the list of mounts that was checked.
 #[derive(Default)]
 pub(crate) struct NestedTargets {
-    /// Index of each such mount, and its target without links.
+    /// Index of each mount with a nested target, and that target with its links resolved.
     pub(crate) targets: Vec<(usize, PathBuf)>,
-    /// Indexes of the mounts that they lead through.
+    /// Indexes of the bind mounts that the nested targets lead through.
     pub(crate) parents: BTreeSet<usize>,
 }
 
-/// Checks the mounts, which are in the order in which the runtime makes them.
+/// Checks the mounts, which are in the order in which the runtime makes them. Returns the nested targets.
 ///
 /// # Errors
-/// If `/dev` is a link, or a target leads to the root directory or into `/proc`.
+/// If `/dev` is a link, or a target leads to the root directory, into `/proc`, or through too many links.
 pub(crate) fn check_mount_targets(rootfs: &Path, mounts: &[OciMount]) -> Result<NestedTargets, SpecError> {
     if rootfs.join("dev").is_symlink() {
         return Err(SpecError::field("image", "/dev is a symbolic link: make it a directory, or remove it"));
     }
-    let mut tree =
-        MountTree(vec![MountPoint { path: PathBuf::from("/"), source: Some(rootfs), index: None }]);
+    let root = MountPoint { path: PathBuf::from("/"), source: Some(rootfs), index: None };
+    let mut tree = MountTree { mounts: vec![root] };
     let mut nested = NestedTargets::default();
     for (index, mount) in mounts.iter().enumerate() {
         let target = mount.destination();
@@ -62,31 +68,43 @@ pub(crate) fn check_mount_targets(rootfs: &Path, mounts: &[OciMount]) -> Result<
                 format!("the target {} {reason}: choose another one", target.display()),
             )
         };
-        let mut parents = BTreeSet::new();
-        let place =
-            tree.resolve(target, &mut parents).ok_or_else(|| refuse("has too many symbolic links"))?;
-        // The sources of other mounts than bind mounts are names such as `tmpfs`.
+        let mut resolved = tree.resolve(target).ok_or_else(|| refuse("has too many symbolic links"))?;
+        // Only a bind mount has a path as its source. Other mounts have a name such as `tmpfs`.
         let source = mount.source().as_deref().filter(|source| source.is_absolute());
-        if place == Path::new("/") {
+        if resolved.path == Path::new("/") {
             return Err(refuse("is a symbolic link to the root of the container"));
         }
-        if let Ok(file) = place.strip_prefix("/proc") {
-            let is_proc = mount.typ().as_deref() == Some("proc") || source == Some(Path::new("/proc"));
-            if !is_proc && !REPLACEABLE_IN_PROC.iter().any(|allowed| file == Path::new(allowed)) {
+        if let Ok(file) = resolved.path.strip_prefix("/proc") {
+            // The container's `/proc` itself is one of the mounts: a new procfs, or a bind mount of the
+            // node's. Such a mount has only real files of the kernel.
+            let mounts_procfs = mount.typ().as_deref() == Some("proc") || source == Some(Path::new("/proc"));
+            let is_replaceable = REPLACEABLE_IN_PROC.iter().any(|allowed| file == Path::new(allowed));
+            if !mounts_procfs && !is_replaceable {
                 return Err(refuse("is in /proc"));
             }
         }
-        if !parents.is_empty() {
-            nested.targets.push((index, place.clone()));
-            nested.parents.append(&mut parents);
+        if !resolved.crossed_mounts.is_empty() {
+            nested.targets.push((index, resolved.path.clone()));
+            nested.parents.append(&mut resolved.crossed_mounts);
         }
-        tree.0.push(MountPoint { path: place, source, index: Some(index) });
+        tree.mounts.push(MountPoint { path: resolved.path, source, index: Some(index) });
     }
     Ok(nested)
 }
 
-/// Mounts that a container has so far, in the order in which they are made.
-struct MountTree<'a>(Vec<MountPoint<'a>>);
+/// Model of the container's file system while its mounts are replayed.
+struct MountTree<'a> {
+    /// The root filesystem, and then the mounts so far, in the order in which they are made.
+    mounts: Vec<MountPoint<'a>>,
+}
+
+/// Result of following the links in a path of the container.
+struct ResolvedPath {
+    /// Path in the container, without links.
+    path: PathBuf,
+    /// Indexes of the bind mounts in which a component of the path was looked up.
+    crossed_mounts: BTreeSet<usize>,
+}
 
 struct MountPoint<'a> {
     /// Path in the container, without links.
@@ -108,53 +126,60 @@ struct NodeFile<'a> {
 }
 
 impl MountTree<'_> {
-    /// Follows the links in a path of the container. Returns `None` if there are too many. Adds the indexes
-    /// of the bind mounts on the way to `parents`.
-    fn resolve(&self, path: &Path, parents: &mut BTreeSet<usize>) -> Option<PathBuf> {
-        let list_names = |path: &Path| -> Vec<OsString> {
-            let names = path.components().filter(|component| *component != Component::CurDir);
-            names.rev().map(|component| component.as_os_str().to_owned()).collect()
-        };
+    /// Follows the links in a path of the container, one component at a time. Returns `None` if there are too
+    /// many. For example, if `/var/run` is a link to `/run`, then `/var/run/app` resolves to `/run/app`.
+    fn resolve(&self, path: &Path) -> Option<ResolvedPath> {
         let mut resolved = PathBuf::from("/");
-        // Stack of the remaining components, the next one last.
-        let mut rest = list_names(path);
-        let mut links = 0;
-        while let Some(name) = rest.pop() {
+        let mut crossed_mounts = BTreeSet::new();
+        // Stack of the components that are still to be resolved.
+        let mut remaining = list_components_reversed(path);
+        let mut followed_links = 0;
+        while let Some(name) = remaining.pop() {
             if name == ".." {
                 resolved.pop();
                 continue;
             }
-            // The name `/` replaces the path.
+            // An absolute path begins with the component `/`. Pushing that resets `resolved` to the root.
             resolved.push(name);
+            // A mount point, or a file in a new file system, cannot be a link.
             let Some(file) = self.locate_on_node(&resolved) else { continue };
-            // `/sys` needs no protection, because only the kernel makes links there.
+            // A bind mount of `/sys` needs no protection, because only the kernel makes links there.
             if let Some(index) = file.mount_index
                 && file.source != Path::new("/sys")
             {
-                parents.insert(index);
+                crossed_mounts.insert(index);
             }
-            if let Ok(target) = fs::read_link(file.source.join(file.relative_path)) {
-                links += 1;
-                if links > MAX_LINKS {
+            if let Ok(link_target) = fs::read_link(file.source.join(file.relative_path)) {
+                followed_links += 1;
+                if followed_links > MAX_LINKS {
                     return None;
                 }
+                // Replaces the link's name by the components of its target, which are resolved next.
                 resolved.pop();
-                rest.extend(list_names(&target));
+                remaining.extend(list_components_reversed(&link_target));
             }
         }
-        Some(resolved)
+        Some(ResolvedPath { path: resolved, crossed_mounts })
     }
 
     /// Finds a path of the container on the node. Its parents must not be links. Returns `None` for mount
     /// points, and for paths in new file systems.
     fn locate_on_node<'a>(&'a self, path: &'a Path) -> Option<NodeFile<'a>> {
-        // A later mount covers earlier ones.
-        let mut mounts = self.0.iter().rev();
-        let (mount, relative_path) =
-            mounts.find_map(|mount| Some((mount, path.strip_prefix(&mount.path).ok()?)))?;
-        if relative_path == Path::new("") {
-            return None;
+        // A later mount covers earlier ones, so the last mount that contains the path counts.
+        for mount in self.mounts.iter().rev() {
+            let Ok(relative_path) = path.strip_prefix(&mount.path) else { continue };
+            let is_mount_point = relative_path == Path::new("");
+            if is_mount_point {
+                return None;
+            }
+            return Some(NodeFile { mount_index: mount.index, source: mount.source?, relative_path });
         }
-        Some(NodeFile { mount_index: mount.index, source: mount.source?, relative_path })
+        None
     }
+}
+
+/// Returns the components of a path without `.`, the last one first: `/a/./b` gives `b`, `a`, `/`.
+fn list_components_reversed(path: &Path) -> Vec<OsString> {
+    let components = path.components().filter(|component| *component != Component::CurDir);
+    components.rev().map(|component| component.as_os_str().to_owned()).collect()
 }

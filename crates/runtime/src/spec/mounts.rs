@@ -52,7 +52,8 @@ pub(crate) fn build_oci_mounts(
         custom.retain(|m| m.destination() != converted.destination());
         custom.push(converted);
     }
-    mounts.retain(|m| !custom.iter().any(|o| o.destination() == m.destination()));
+    // A custom mount replaces the default mount with the same target.
+    mounts.retain(|default| !custom.iter().any(|mount| mount.destination() == default.destination()));
     // A mount must come after the one that contains its target. Mounts at the same depth keep their order.
     custom.sort_by_key(|m| m.destination().components().count());
     mounts.extend(custom);
@@ -62,9 +63,8 @@ pub(crate) fn build_oci_mounts(
 fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount> {
     // Only privileged containers may change kernel settings in `/sys`.
     let sys_access = if spec.privileged { "rw" } else { "ro" };
-    let shm_size = format!("size={}", spec.shm_size.unwrap_or(DEFAULT_SHM_SIZE));
-    // A procfs can only be mounted by the owner of the pid namespace. A rootless agent does not own the
-    // host's.
+    // Only the owner of a pid namespace can mount a procfs for it. An agent in a user namespace does not own
+    // the host's pid namespace, so it binds the existing `/proc`.
     let proc = if spec.host_pid && host.user_namespace.is_some() {
         new_bind_mount(Path::new("/proc"), "/proc", &["rbind", "rprivate", "nosuid", "noexec", "nodev"])
     } else {
@@ -79,18 +79,7 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
     ];
-    // A sysfs shows the interfaces of a network namespace, and only the owner of that namespace may mount it.
-    // Other containers get a bind mount of the host's `/sys`.
-    let needs_bind = match spec.network {
-        // The container's user namespace owns the new network namespace.
-        Network::Isolated => false,
-        // The network namespace is older than the container's user namespace, if it has one.
-        Network::Path(_) => spec.users.is_some(),
-        Network::Host => {
-            spec.users.is_some() || host.user_namespace.is_some_and(|namespace| !namespace.owns_network)
-        }
-    };
-    mounts.push(if needs_bind {
+    mounts.push(if needs_host_sysfs(spec, host) {
         new_bind_mount(Path::new("/sys"), "/sys", &["rbind", "rprivate", "nosuid", "noexec", "nodev", "ro"])
     } else {
         new_mount("sysfs", "/sys", &["nosuid", "noexec", "nodev", sys_access])
@@ -98,6 +87,31 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
     if host.cgroup_mode != CgroupMode::None {
         mounts.push(new_mount("cgroup", "/sys/fs/cgroup", &[sys_access, "nosuid", "noexec", "nodev"]));
     }
+    mounts.extend(build_ipc_mounts(spec));
+    mounts
+}
+
+/// Returns `true` if the container must get a bind mount of the host's `/sys` instead of a new sysfs. A sysfs
+/// shows the interfaces of a network namespace, so only the user namespace that owns that network namespace
+/// may mount one.
+fn needs_host_sysfs(spec: &ContainerSpec, host: &HostFacts) -> bool {
+    let has_own_user_namespace = spec.users.is_some();
+    match spec.network {
+        // The container's user namespace owns the new network namespace.
+        Network::Isolated => false,
+        // The network namespace exists already, so a new user namespace cannot own it.
+        Network::Path(_) => has_own_user_namespace,
+        // The same, and the agent itself may be in a user namespace that does not own the host's network.
+        Network::Host => {
+            has_own_user_namespace || host.user_namespace.is_some_and(|namespace| !namespace.owns_network)
+        }
+    }
+}
+
+/// Returns the mounts `/dev/mqueue` and `/dev/shm`, as far as the container's IPC mode has them.
+fn build_ipc_mounts(spec: &ContainerSpec) -> Vec<OciMount> {
+    let mut mounts = Vec::new();
+    let shm_size = format!("size={}", spec.shm_size.unwrap_or(DEFAULT_SHM_SIZE));
     let host_bind_options = ["rbind", "rprivate", "nosuid", "noexec", "nodev"];
     match spec.ipc {
         IpcMode::Private | IpcMode::None => {
@@ -131,16 +145,21 @@ fn convert_mount(mount: &Mount, host: &HostFacts) -> Result<OciMount, SpecError>
             }
             let kind = if *submounts == Submounts::Excluded { "bind" } else { "rbind" };
             let mut options = vec![kind, access, propagation.keyword()];
-            // OCI runtimes that do not know this option make only the mount itself read-only.
+            // `rro` makes the mounts below read-only too. OCI runtimes that do not know it make only the
+            // mount itself read-only.
             if mount.read_only && has_read_only_submounts(*submounts, host)? {
                 options.push("rro");
             }
             Ok(new_bind_mount(source, target, &options))
         }
         MountKind::Tmpfs { size, mode, options } => {
+            // Starts with the defaults. An option of the user replaces its counterpart, as `exec` replaces
+            // `noexec`.
             let mut merged: Vec<String> = ["noexec", "nosuid", "nodev", access].map(str::to_owned).into();
             for option in options {
-                merged.retain(|o| Some(o.as_str()) != find_replaced_default(option));
+                if let Some(replaced) = find_replaced_default(option) {
+                    merged.retain(|existing| existing != replaced);
+                }
                 merged.push(option.clone());
             }
             if let Some(size) = size {
@@ -207,6 +226,7 @@ fn new_bind_mount(source: &Path, target: impl Into<PathBuf>, options: &[&str]) -
     mount
 }
 
+/// Returns a mount of a new file system, whose source is by convention the name of its type.
 pub(crate) fn new_mount(kind: &str, target: impl Into<PathBuf>, options: &[&str]) -> OciMount {
     let mut mount = OciMount::default();
     mount.set_destination(target.into());

@@ -31,16 +31,17 @@ pub(crate) fn choose_oci_namespaces(spec: &ContainerSpec, host: &HostFacts) -> V
     if spec.users.is_some() {
         list.push(new(LinuxNamespaceType::User));
     }
-    let new_or_existing = |kind: LinuxNamespaceType, path: &Option<PathBuf>| {
+    // With a path, the container joins that existing namespace. Without one, it gets a new namespace.
+    let new_or_joined = |kind: LinuxNamespaceType, path: &Option<PathBuf>| {
         let mut namespace = new(kind);
         namespace.set_path(path.clone());
         namespace
     };
     if !spec.host_pid {
-        list.push(new_or_existing(LinuxNamespaceType::Pid, &spec.shared_namespaces.pid));
+        list.push(new_or_joined(LinuxNamespaceType::Pid, &spec.shared_namespaces.pid));
     }
     if spec.ipc != IpcMode::Host {
-        list.push(new_or_existing(LinuxNamespaceType::Ipc, &spec.shared_namespaces.ipc));
+        list.push(new_or_joined(LinuxNamespaceType::Ipc, &spec.shared_namespaces.ipc));
     }
     if !spec.host_uts {
         list.push(new(LinuxNamespaceType::Uts));
@@ -49,7 +50,7 @@ pub(crate) fn choose_oci_namespaces(spec: &ContainerSpec, host: &HostFacts) -> V
         Network::Host => {}
         Network::Isolated => list.push(new(LinuxNamespaceType::Network)),
         Network::Path(path) => {
-            list.push(new_or_existing(LinuxNamespaceType::Network, &Some(path.clone())));
+            list.push(new_or_joined(LinuxNamespaceType::Network, &Some(path.clone())));
         }
     }
     // With cgroup v1, a container gets no namespace by default, because bind mounts restrict its view to its

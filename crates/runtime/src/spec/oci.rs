@@ -1,5 +1,6 @@
 //! Conversion of a container spec to the OCI runtime spec that Docker would write.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{
@@ -42,14 +43,36 @@ pub fn build_oci_spec(
     } else {
         choose_capabilities(&spec.cap_add, &spec.cap_drop, &host.capabilities)?
     };
-    // As in Docker, a privileged container has no filter unless a profile is given.
-    let seccomp = match &spec.seccomp {
-        Seccomp::Default if spec.privileged => &Seccomp::Unconfined,
-        seccomp => seccomp,
-    };
-
     let mut user = OciUser::default();
     user.set_uid(*uid).set_gid(*gid).set_additional_gids(Some(add_primary_group(*gid, additional_gids)));
+    let process = build_process(spec, host, user, &capabilities)?;
+
+    let mut root = Root::default();
+    root.set_path(spec.rootfs.clone()).set_readonly(Some(spec.read_only));
+
+    super::check::check_privileges(spec, host)?;
+    let linux = build_linux(spec, host, &capabilities)?;
+
+    let mut oci = Spec::default();
+    oci.set_version("1.0.2".into())
+        .set_root(Some(root))
+        .set_process(Some(process))
+        .set_hostname(spec.hostname.clone())
+        .set_mounts(Some(build_oci_mounts(spec, host, init)?))
+        .set_hooks(device_edits::convert_hooks(&spec.device_hooks)?)
+        .set_annotations(Some(spec.annotations.clone().into_iter().collect()))
+        .set_linux(Some(linux));
+    Ok(oci)
+}
+
+/// Returns the section `process` of the OCI spec.
+fn build_process(
+    spec: &ContainerSpec,
+    host: &HostFacts,
+    user: OciUser,
+    capabilities: &BTreeSet<String>,
+) -> Result<Process, SpecError> {
+    let uid = user.uid();
     let mut process = Process::default();
     process
         .set_terminal(Some(spec.tty))
@@ -58,18 +81,27 @@ pub fn build_oci_spec(
         .set_args(Some(build_args(spec)))
         .set_env(Some(build_env(spec)))
         .set_cwd(spec.cwd.clone())
-        .set_capabilities(Some(build_oci_capabilities(&capabilities, *uid)))
+        .set_capabilities(Some(build_oci_capabilities(capabilities, uid)))
         .set_rlimits(Some(build_oci_rlimits(&spec.ulimits, host)?))
-        // If the value is absent instead of false, libcontainer loads the filter before it drops
-        // capabilities.
+        // Without this flag, the seccomp filter must be loaded before capabilities are dropped. libcontainer
+        // uses that order only if the value is absent, so `false` is never written.
         .set_no_new_privileges(spec.no_new_privileges.then_some(true))
         .set_apparmor_profile(host.apparmor.then(|| choose_apparmor_profile(spec).to_owned()))
         .set_oom_score_adj(Some(choose_oom_score(spec, host)));
+    Ok(process)
+}
 
-    let mut root = Root::default();
-    root.set_path(spec.rootfs.clone()).set_readonly(Some(spec.read_only));
-
-    super::check::check_privileges(spec, host)?;
+/// Returns the section `linux` of the OCI spec: namespaces, cgroups, devices and kernel restrictions.
+fn build_linux(
+    spec: &ContainerSpec,
+    host: &HostFacts,
+    capabilities: &BTreeSet<String>,
+) -> Result<Linux, SpecError> {
+    // As in Docker, a privileged container has no filter unless a profile is given.
+    let seccomp = match &spec.seccomp {
+        Seccomp::Default if spec.privileged => &Seccomp::Unconfined,
+        seccomp => seccomp,
+    };
     let devices = find_oci_devices(spec)?;
     let mut limits = build_oci_resources(spec, host)?;
     limits.set_devices(Some(build_oci_rules(spec, &devices)?));
@@ -88,21 +120,11 @@ pub fn build_oci_spec(
         .set_resources(Some(limits))
         .set_devices(Some(devices.into_iter().map(|device| device.node).collect()))
         .set_sysctl(Some(build_sysctls(spec)))
-        .set_seccomp(build_oci_seccomp(seccomp, &capabilities, host)?)
+        .set_seccomp(build_oci_seccomp(seccomp, capabilities, host)?)
         .set_rootfs_propagation(choose_rootfs_propagation(spec))
         .set_masked_paths(protected_paths(&MASKED_PATHS, &host.thermal_directories))
         .set_readonly_paths(protected_paths(&READONLY_PATHS, &[]));
-
-    let mut oci = Spec::default();
-    oci.set_version("1.0.2".into())
-        .set_root(Some(root))
-        .set_process(Some(process))
-        .set_hostname(spec.hostname.clone())
-        .set_mounts(Some(build_oci_mounts(spec, host, init)?))
-        .set_hooks(device_edits::convert_hooks(&spec.device_hooks)?)
-        .set_annotations(Some(spec.annotations.clone().into_iter().collect()))
-        .set_linux(Some(linux));
-    Ok(oci)
+    Ok(linux)
 }
 
 /// Returns the AppArmor profile. As in Docker, a privileged container is unconfined unless a profile is
@@ -111,9 +133,9 @@ fn choose_apparmor_profile(spec: &ContainerSpec) -> &str {
     spec.apparmor.as_deref().unwrap_or(if spec.privileged { APPARMOR_UNCONFINED } else { APPARMOR_DEFAULT })
 }
 
-/// Returns the OOM score adjustment, which is always set: a container that inherited the agent's score would
-/// be killed after all other processes of the host. An agent that may not lower scores uses at least its own
-/// score, as Docker does without root.
+/// Returns the OOM score adjustment. It is always set, because a container would otherwise inherit the
+/// agent's low score, and be killed only after all other processes of the host. If the agent may not lower
+/// scores, the result is at least the agent's own score, as in rootless Docker.
 fn choose_oom_score(spec: &ContainerSpec, host: &HostFacts) -> i32 {
     let score = spec.oom_score_adj.unwrap_or(0);
     if host.may_raise_limits() { score } else { score.max(host.oom_score_adj) }
@@ -178,18 +200,22 @@ fn build_env(spec: &ContainerSpec) -> Vec<String> {
 
 fn build_sysctls(spec: &ContainerSpec) -> std::collections::HashMap<String, String> {
     let mut all = std::collections::HashMap::new();
-    // The creator of an existing namespace has set these. Another container there may have changed them.
+    // Only a new network namespace gets these defaults. An existing one got them from its creator, and
+    // another container in it may have changed them since.
     if spec.network == Network::Isolated {
         // As in Docker, all users may use ports below 1024 and ping in the container's own network namespace.
         all.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
         // In a user namespace, the kernel only accepts groups that exist there.
-        let groups = spec
-            .users
-            .map_or_else(choose_ping_group_range, |users| format!("0 {}", users.count.saturating_sub(1)));
+        let groups = match spec.users {
+            Some(ids) => format!("0 {}", ids.count.saturating_sub(1)),
+            None => choose_ping_group_range(),
+        };
         all.insert("net.ipv4.ping_group_range".to_owned(), groups);
     }
     // Set as a sysctl like in Docker, because not every runtime supports the field of the OCI spec.
-    all.extend(spec.domainname.clone().map(|name| ("kernel.domainname".to_owned(), name)));
+    if let Some(name) = &spec.domainname {
+        all.insert("kernel.domainname".to_owned(), name.clone());
+    }
     all.extend(spec.sysctls.clone());
     all
 }

@@ -15,10 +15,12 @@ use crate::host::{CgroupMode, HostFacts};
 
 /// Length of a CPU bandwidth period in microseconds, which is the kernel's default.
 pub(crate) const CPU_PERIOD: u64 = 100_000;
-/// Default soft and hard limit for open files, as systemd sets them for services. select(2) does not support
-/// more descriptors than the soft limit, and some programs iterate over all numbers up to it; programs that
-/// need more descriptors raise the soft limit.
-const DEFAULT_OPEN_FILES: (u64, u64) = (1024, 524_288);
+/// Default soft limit for open files, as systemd sets it for services. It is low because select(2) does not
+/// support more descriptors, and some programs iterate over all numbers up to the limit. Programs that need
+/// more descriptors raise it themselves.
+const DEFAULT_SOFT_OPEN_FILES: u64 = 1024;
+/// Default hard limit for open files, as systemd sets it for services.
+const DEFAULT_HARD_OPEN_FILES: u64 = 524_288;
 /// Range of `cpu.shares` in cgroup v1.
 const MIN_SHARES: u64 = 2;
 const MAX_SHARES: u64 = 262_144;
@@ -83,18 +85,21 @@ pub(crate) fn build_oci_rlimits(ulimits: &[Ulimit], host: &HostFacts) -> Result<
             .build()
             .map_err(|e| SpecError::field("ulimits", e.to_string()))
     };
-    let open_files =
-        (!ulimits.iter().any(|limit| limit.name == "nofile")).then(|| choose_open_files_limit(host));
-    ulimits.iter().chain(&open_files).map(convert).collect()
+    let sets_open_files = ulimits.iter().any(|limit| limit.name == "nofile");
+    let default_open_files = if sets_open_files { None } else { Some(choose_open_files_limit(host)) };
+    ulimits.iter().chain(&default_open_files).map(convert).collect()
 }
 
 /// Returns the default limit for open files, or the agent's own limit if that is lower and the agent may not
 /// raise it.
 fn choose_open_files_limit(host: &HostFacts) -> Ulimit {
-    let inherited = getrlimit(Resource::RLIMIT_NOFILE).map_or(DEFAULT_OPEN_FILES.1, |(_, hard)| hard);
-    let hard =
-        if host.may_raise_limits() { DEFAULT_OPEN_FILES.1 } else { DEFAULT_OPEN_FILES.1.min(inherited) };
-    Ulimit { name: "nofile".to_owned(), soft: DEFAULT_OPEN_FILES.0.min(hard), hard }
+    let inherited = getrlimit(Resource::RLIMIT_NOFILE).map_or(DEFAULT_HARD_OPEN_FILES, |(_, hard)| hard);
+    let hard = if host.may_raise_limits() {
+        DEFAULT_HARD_OPEN_FILES
+    } else {
+        DEFAULT_HARD_OPEN_FILES.min(inherited)
+    };
+    Ulimit { name: "nofile".to_owned(), soft: DEFAULT_SOFT_OPEN_FILES.min(hard), hard }
 }
 
 /// Returns the kernel's resource for a limit's name in the OCI spec.
@@ -135,7 +140,7 @@ pub(crate) fn build_oci_resources(
     all.set_memory(convert_memory_limits(limits, host)?);
     if host.cgroup_mode == CgroupMode::V2 {
         let files = list_v2_files(limits, host)?;
-        all.set_unified(Some(files).filter(|files| !files.is_empty()));
+        all.set_unified((!files.is_empty()).then_some(files));
     }
     if let Some(pids) = limits.pids {
         require_controller(host, "pids", "processes")?;
@@ -147,7 +152,8 @@ pub(crate) fn build_oci_resources(
     Ok(all)
 }
 
-/// Returns cgroup v2 files for settings that OCI runtimes convert differently.
+/// Returns the names and contents of cgroup v2 files. They replace those fields of the OCI spec that each
+/// runtime would convert to v2 in its own way: CPU shares and swap.
 fn list_v2_files(limits: &Resources, host: &HostFacts) -> Result<HashMap<String, String>, SpecError> {
     let mut files = HashMap::new();
     if let Some(shares) = limits.cpu_shares
@@ -175,29 +181,37 @@ fn convert_shares_to_weight(shares: u64) -> u64 {
     }
     #[allow(clippy::cast_precision_loss, reason = "it is below 2^18")]
     let log = (shares as f64).log2();
+    // The exponent is the parabola through these three points: 2 shares give 10^0, 1024 give 10^2, and 262144
+    // give 10^4.
     let weight = 10f64.powf((log * log + 125.0 * log) / 612.0 - 7.0 / 34.0).ceil();
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 1 to 10000")]
     let weight = weight as u64;
     weight.clamp(1, MAX_WEIGHT)
 }
 
-/// Returns the swap limit for cgroup v2. The kernel counts only swap, Docker's option counts memory and swap
-/// together.
+/// Returns the content of `memory.swap.max` for cgroup v2, or `None` if the container has no memory limit.
+/// That file counts only swap, whereas Docker's `memory_swap` counts memory and swap together.
 fn convert_swap_limit(limits: &Resources) -> Result<Option<String>, SpecError> {
-    // As in Docker, 0 means not set.
-    let total = limits.memory_swap.filter(|total| *total != 0);
+    // As in Docker, 0 means not set, and a negative value means unlimited swap.
+    let total = limits.memory_swap.unwrap_or(0);
     let swap_error = |reason: &str| Err(SpecError::field("memswap_limit", reason));
-    // A negative total, for which `try_from` fails, means unlimited swap.
-    match (limits.memory, total.map(u64::try_from)) {
-        (None, None | Some(Err(_))) => Ok(None),
-        // Without a limit for memory and swap together, the container may use as much swap as memory.
-        (Some(memory), None) => Ok(Some(memory.to_string())),
-        (Some(_), Some(Err(_))) => Ok(Some("max".to_owned())),
-        (None, Some(Ok(_))) => swap_error("limits memory and swap together: set mem_limit too"),
-        (Some(memory), Some(Ok(total))) => match total.checked_sub(memory) {
-            Some(swap) => Ok(Some(swap.to_string())),
-            None => swap_error("limits memory and swap together: it must not be lower than mem_limit"),
-        },
+    let Some(memory) = limits.memory else {
+        return if total > 0 {
+            swap_error("limits memory and swap together: set mem_limit too")
+        } else {
+            Ok(None)
+        };
+    };
+    if total == 0 {
+        // By default, the container may use as much swap as memory.
+        return Ok(Some(memory.to_string()));
+    }
+    if total < 0 {
+        return Ok(Some("max".to_owned()));
+    }
+    match total.unsigned_abs().checked_sub(memory) {
+        Some(swap) => Ok(Some(swap.to_string())),
+        None => swap_error("limits memory and swap together: it must not be lower than mem_limit"),
     }
 }
 
@@ -216,20 +230,21 @@ pub(super) fn require_controller(host: &HostFacts, controller: &str, limit: &str
     )))
 }
 
+/// Returns the section `cpu` of the OCI spec, or `None` if nothing in it is set.
 fn convert_cpu_limits(limits: &Resources, host: &HostFacts) -> Result<Option<LinuxCpu>, SpecError> {
     let mut cpu = LinuxCpu::default();
     let mut is_limited = false;
     let has_time_limit =
         limits.nano_cpus.is_some() || limits.cpu_period.is_some() || limits.cpu_quota.is_some();
-    // Shares alone do not require the controller: they also represent a CPU reservation, which the cluster's
-    // scheduler honours without the kernel.
+    // A time limit is an error without the controller, but shares are then only left out. They also represent
+    // a CPU reservation, which the cluster's scheduler honours without the kernel.
     if has_time_limit || (limits.cpu_shares.is_some() && host.has_controller("cpu")) {
         require_controller(host, "cpu", "cpus")?;
         // With cgroup v2, `list_v2_files` converts the shares to a weight.
         let shares = if host.cgroup_mode == CgroupMode::V2 { None } else { limits.cpu_shares };
         cpu.set_shares(shares).set_quota(limits.cpu_quota).set_period(limits.cpu_period);
         if let Some(nano_cpus) = limits.nano_cpus {
-            // The kernel accepts no quota below a millisecond.
+            // Half a CPU is a quota of half the period. The kernel accepts no quota below 1000 microseconds.
             let quota = (u128::from(nano_cpus) * u128::from(CPU_PERIOD) / 1_000_000_000).max(1000);
             cpu.set_quota(Some(i64::try_from(quota).unwrap_or(i64::MAX))).set_period(Some(CPU_PERIOD));
         }
@@ -262,7 +277,8 @@ fn check_cpuset(text: &str, online: u32) -> Result<String, SpecError> {
             (Some(first), Some(last)) if first <= last => {}
             _ => return Err(cpuset_error(format!("{text:?} is not a list of CPUs such as 0-2,7"))),
         }
-        // The numbers of online CPUs can have gaps, so only implausible numbers are rejected.
+        // `online` is only the count of CPUs. Their numbers can have gaps, so a number above the count may be
+        // valid, and only numbers from 1024 on are rejected.
         if first.trim().parse::<u32>().is_ok_and(|first| first >= online.max(1024)) {
             return Err(cpuset_error(format!("this host has no CPU {first}")));
         }
@@ -270,21 +286,29 @@ fn check_cpuset(text: &str, online: u32) -> Result<String, SpecError> {
     Ok(text.to_owned())
 }
 
+/// Returns the section `memory` of the OCI spec, or `None` if there is nothing to set or the host ignores
+/// memory limits.
 fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<LinuxMemory>, SpecError> {
-    // Without a memory limit, an unlimited swap is the default anyway.
-    let total = limits.memory_swap.filter(|swap| *swap > 0 || (*swap < 0 && limits.memory.is_some()));
+    // Limit for memory and swap together. 0 means not set. A negative value means unlimited, which needs to
+    // be written only if memory is limited.
+    let total = limits.memory_swap.filter(|total| *total > 0 || (*total < 0 && limits.memory.is_some()));
     let has_limit = limits.memory.is_some() || total.is_some();
-    let mut is_tuned = limits.memory_swappiness.is_some() || limits.oom_kill_disable;
-    if is_tuned && host.cgroup_mode == CgroupMode::V2 {
-        // As in Docker, because many files from the time of cgroup v1 have these settings.
+    let mut has_v1_settings = limits.memory_swappiness.is_some() || limits.oom_kill_disable;
+    if has_v1_settings && host.cgroup_mode == CgroupMode::V2 {
+        // This is no error, as in Docker, because many Compose files from the time of cgroup v1 have these
+        // settings.
         tracing::warn!("ignoring mem_swappiness and oom_kill_disable of a container: they need cgroup v1");
-        is_tuned = false;
+        has_v1_settings = false;
     }
-    // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent
-    // reports that. The cluster's scheduler honours a reservation without the kernel.
+    // A reservation alone does not require the controller: the cluster's scheduler honours it without the
+    // kernel.
     let has_reservation = limits.memory_reservation.is_some() && host.has_controller("memory");
-    let has_memory_settings = has_limit || has_reservation || is_tuned;
-    if host.ignores_memory_limits() || !has_memory_settings {
+    if !(has_limit || has_reservation || has_v1_settings) {
+        return Ok(None);
+    }
+    // Raspberry Pi OS turns the memory controller off. As in Docker, containers then run without their
+    // limits, and the agent reports that. Only a rootless agent goes on, and rejects them below.
+    if host.ignores_memory_limits() {
         return Ok(None);
     }
     require_controller(host, "memory", "memory")?;
@@ -292,11 +316,12 @@ fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<
     memory.set_limit(limits.memory.map(to_i64));
     memory.set_reservation(limits.memory_reservation.map(to_i64));
     // As in Docker, the container may use as much swap as memory, unless the spec limits both together.
-    let swap = total.or(limits.memory.map(|m| to_i64(m.saturating_mul(2))));
+    let memory_and_swap = total.or(limits.memory.map(|bytes| to_i64(bytes.saturating_mul(2))));
+    // With cgroup v2, `list_v2_files` sets the swap limit.
     if host.swap_accounting && host.cgroup_mode != CgroupMode::V2 {
-        memory.set_swap(swap);
+        memory.set_swap(memory_and_swap);
     }
-    if is_tuned {
+    if has_v1_settings {
         memory.set_swappiness(limits.memory_swappiness);
         memory.set_disable_oom_killer(limits.oom_kill_disable.then_some(true));
     }

@@ -11,7 +11,8 @@ use nix::unistd::{Gid, Uid, fchownat};
 
 use super::error::SpecError;
 
-/// Calls `openat2(2)`, which has to be repeated if a file was moved or mounted on the host at the same time.
+/// Calls `openat2(2)`, and repeats it after EAGAIN. The kernel returns that error if any file was moved or
+/// mounted on the host during the call.
 pub(crate) fn openat2_with_retry(root: &File, path: impl AsRef<Path>, how: OpenHow) -> nix::Result<OwnedFd> {
     loop {
         match openat2(root, path.as_ref(), how) {
@@ -42,12 +43,14 @@ pub(super) fn open_in_root(rootfs: &Path, path: &str) -> Result<Option<File>, Sp
     };
     let file = File::from(fd);
     let kind = file.metadata().map_err(|e| file_error(e.to_string()))?;
-    // In a running container, a link can lead to files of the kernel, which are read with the rights of the
-    // reader.
+    // In a running container, a link can lead into `/proc` or `/sys`. Their files look regular, but the agent
+    // would read them with its own privileges, so they are refused.
     let file_system = fstatfs(&file).map_err(|e| file_error(e.to_string()))?.filesystem_type();
     if !kind.is_file() || [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&file_system) {
         return Err(file_error("is not a regular file".into()));
     }
+    // An `O_PATH` descriptor cannot be read. Reopening it through `/proc` gives exactly the file that was
+    // checked.
     File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).map(Some).map_err(|e| file_error(e.to_string()))
 }
 
@@ -65,8 +68,9 @@ pub(crate) fn make_dir_in_root(rootfs: &Path, path: &Path, root_id: u32) -> Resu
     let mut path_so_far = PathBuf::from(".");
     let mut parent = openat2_with_retry(&root, &path_so_far, how).map_err(|e| file_error(e.into()))?;
     for component in path.components() {
-        // `..` stays in the path. If the path is the container's working directory, the kernel resolves it
-        // once more, and must find the directory that is created here.
+        // Skips `/` and `.`. `..` is left for the kernel to resolve, and not removed from the text. If the
+        // path is the container's working directory, the kernel resolves it again later, and must find the
+        // same directory.
         if !matches!(component, Component::Normal(_) | Component::ParentDir) {
             continue;
         }
@@ -115,7 +119,7 @@ pub fn create_mount_point(
         Err(nix::Error::ENOENT) => {}
         Err(error) => return Err(file_error(error.into())),
     }
-    // A container may put a FIFO there meanwhile, which must not block the caller.
+    // A container may put a FIFO there meanwhile. `O_NONBLOCK` keeps that from blocking the caller.
     let flags = OFlag::O_CREAT | OFlag::O_WRONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let new = how.flags(flags).mode(Mode::from_bits_truncate(0o644));
     let created = openat2_with_retry(&root, path, new).map_err(|e| file_error(e.into()))?;

@@ -73,8 +73,8 @@ pub(crate) fn build_oci_seccomp(
     static DEFAULT: LazyLock<Profile> = LazyLock::new(build_default_profile);
     match seccomp_setting {
         Seccomp::Unconfined => Ok(None),
-        // As in Docker, the default profile is not used on kernels without seccomp. It only supports x86-64
-        // and 64-bit ARM.
+        // As in Docker, the default profile is not used on kernels without seccomp. It is not used on
+        // other architectures than x86-64 and 64-bit ARM either, because it supports only those.
         Seccomp::Default if !host.seccomp || host.arch == Arch::Other => Ok(None),
         Seccomp::Default => Ok(Some(resolve_profile(&DEFAULT, capabilities, host))),
         Seccomp::Profile(_) if !host.seccomp => {
@@ -118,6 +118,8 @@ fn resolve_profile(profile: &Profile, capabilities: &BTreeSet<String>, host: &Ho
     seccomp
 }
 
+/// Returns the architectures whose system calls the filter covers: the entry of `arch_map` for this host, or
+/// else the profile's plain list.
 fn list_architectures(profile: &Profile, host: &HostFacts) -> Option<Vec<OciArch>> {
     let native = match host.arch {
         Arch::Amd64 => OciArch::ScmpArchX86_64,

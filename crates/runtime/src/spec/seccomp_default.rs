@@ -106,7 +106,8 @@ pub(crate) fn build_default_profile() -> Profile {
     // Before Linux 4.8, a tracer could bypass the filter.
     let tracing = RuleCondition { min_kernel: Some("4.8".into()), ..RuleCondition::default() };
     rules.push(Rule { includes: tracing, ..allow("process_vm_readv process_vm_writev ptrace") });
-    // All socket families except AF_ALG (kernel crypto) and AF_VSOCK (hypervisor).
+    // All socket families except AF_ALG (38) and AF_VSOCK (40): those below 38, the one between, and those
+    // above 40.
     rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpLt, AF_ALG, None)));
     rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpEq, AF_ALG + 1, None)));
     rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpGt, AF_VSOCK, None)));
@@ -115,10 +116,11 @@ pub(crate) fn build_default_profile() -> Profile {
     rules.push(Rule { includes: on_arches(&["arm64"]), ..allow(ARM) });
     rules.extend(BY_CAPABILITY.map(|(cap, names)| Rule { includes: with_capability(cap), ..allow(names) }));
     rules.push(Rule { includes: with_capability("CAP_PERFMON"), ..allow("perf_event_open") });
+    // Without CAP_SYS_ADMIN, `clone` is allowed only if its flags create no namespace.
     let no_namespaces = compare_arg(0, Op::ScmpCmpMaskedEq, NEW_NAMESPACES, Some(0));
     rules.push(Rule { excludes: with_capability("CAP_SYS_ADMIN"), ..allow_if("clone", no_namespaces) });
-    // The filter cannot inspect the arguments of clone3. Libraries fall back to clone if it fails with
-    // ENOSYS.
+    // clone3 has its flags in memory, where a filter cannot inspect them. So without CAP_SYS_ADMIN it fails
+    // with ENOSYS, which makes libraries fall back to clone.
     rules.push(Rule {
         action: LinuxSeccompAction::ScmpActErrno,
         errno_ret: Some(ENOSYS),

@@ -1,11 +1,12 @@
-//! Stored form of the treatment of mounts below the source of a bind mount.
+//! Serializes [`Submounts`], which says how a bind mount treats the mounts below its source, for
+//! `#[serde(with = …)]`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Submounts;
 
-/// Value in the records of prepared containers. Version 0.1 stores and reads only whether mounts below are
-/// left out.
+/// Value in the container specs that an agent stores on its node. Version 0.1 knows only a boolean: whether
+/// the mounts below are excluded. So those two cases stay booleans, and the others are stored as keywords.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredSubmounts {

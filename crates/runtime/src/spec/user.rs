@@ -36,13 +36,14 @@ pub fn resolve_user(rootfs: &Path, text: &str) -> Result<ResolvedUser, SpecError
     let entry = find_user(&read_lines(rootfs, "etc/passwd")?, name);
     let mut user = match (entry, name.parse::<u32>()) {
         (Some(entry), _) => entry,
+        // As in Docker, an id that is not listed gets the group 0.
         (None, Ok(uid)) => PasswdEntry { name: None, uid, gid: 0, home: None },
         (None, Err(_)) => {
             let reason = format!("unable to find user {name}: no matching entries in passwd file");
             return Err(SpecError::field("user", reason));
         }
     };
-    // For the kernel, the largest id means "no change".
+    // For `setresuid`, the largest id means "no change", so the process would stay root.
     if user.uid == u32::MAX {
         return Err(SpecError::field("user", format!("user id {} is out of range", user.uid)));
     }
@@ -76,19 +77,21 @@ pub(crate) fn add_primary_group(gid: u32, additional: &[u32]) -> Vec<u32> {
     std::iter::once(gid).chain(others).collect()
 }
 
-/// Sets `HOME` if it is missing or empty, as Docker does. Otherwise, libcontainer would ask the C library for
-/// it, inside the container and with the privileges of the node's root. The library opens the image's files
-/// and loads its NSS modules for that.
+/// Sets `HOME` if it is missing or empty, as Docker does. This also protects the node. Without `HOME`,
+/// libcontainer would ask the C library for it, inside the container but still with the privileges of the
+/// node's root, and the library would open the image's files and load its NSS modules.
 pub(crate) fn ensure_home(env: &mut Vec<String>, find_home: impl FnOnce() -> Option<String>) {
     let is_home = |entry: &String| entry.split('=').next() == Some("HOME");
-    // The last entry counts.
-    if env.iter().rfind(|entry| is_home(entry)).is_none_or(|entry| entry.len() <= "HOME=".len()) {
+    // If the variable is set several times, the last entry counts.
+    let has_value = env.iter().rfind(|entry| is_home(entry)).is_some_and(|entry| entry.len() > "HOME=".len());
+    if !has_value {
         env.retain(|entry| !is_home(entry));
         env.push(format!("HOME={}", find_home().as_deref().unwrap_or("/")));
     }
 }
 
 struct PasswdEntry {
+    /// `None` for a numeric id that `/etc/passwd` does not list.
     name: Option<String>,
     uid: u32,
     gid: u32,
@@ -111,19 +114,27 @@ fn find_user(lines: &[String], name: &str) -> Option<PasswdEntry> {
     by_name.or_else(|| lines.iter().filter_map(parse).find(|u| Some(u.uid) == number))
 }
 
+struct GroupEntry<'a> {
+    name: &'a str,
+    gid: u32,
+    /// Names of users, separated by commas.
+    members: &'a str,
+}
+
 /// Parses a line of the form `name:password:gid:members`.
-fn parse_group(line: &str) -> Option<(&str, u32, &str)> {
+fn parse_group(line: &str) -> Option<GroupEntry<'_>> {
     let mut fields = line.split(':');
     let name = fields.next()?;
     let gid = fields.nth(1)?.parse().ok()?;
-    Some((name, gid, fields.next().unwrap_or("")))
+    Some(GroupEntry { name, gid, members: fields.next().unwrap_or("") })
 }
 
 /// Finds a group by name or id in the lines of `/etc/group`. `field` is the name of the setting for errors.
 fn find_group(field: &'static str, lines: &[String], name: &str) -> Result<u32, SpecError> {
-    let by_name = lines.iter().filter_map(|l| parse_group(l)).find(|(group, ..)| *group == name);
+    let by_name = lines.iter().filter_map(|l| parse_group(l)).find(|group| group.name == name);
     match (by_name, name.parse::<u32>()) {
-        (Some((_, gid, _)), _) => Ok(gid),
+        (Some(group), _) => Ok(group.gid),
+        // For the kernel, the largest id means "no change".
         (None, Ok(gid)) if gid != u32::MAX => Ok(gid),
         _ => Err(SpecError::field(
             field,
@@ -134,10 +145,11 @@ fn find_group(field: &'static str, lines: &[String], name: &str) -> Result<u32, 
 
 /// Returns the groups that list `user` as a member, without the group `primary`.
 fn find_memberships(lines: &[String], user: &str, primary: u32) -> Vec<u32> {
-    let listed = |(_, gid, members): (&str, u32, &str)| {
-        (gid != primary && members.split(',').any(|m| m.trim() == user)).then_some(gid)
-    };
-    lines.iter().filter_map(|l| parse_group(l)).filter_map(listed).collect()
+    let groups = lines.iter().filter_map(|line| parse_group(line));
+    groups
+        .filter(|group| group.gid != primary && group.members.split(',').any(|member| member.trim() == user))
+        .map(|group| group.gid)
+        .collect()
 }
 
 fn read_lines(rootfs: &Path, path: &str) -> Result<Vec<String>, SpecError> {
