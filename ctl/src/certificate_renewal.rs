@@ -30,17 +30,21 @@ pub struct CertificateRenewal {
 }
 
 impl CertificateRenewal {
+    /// Returns whether a new certificate is needed. Credentials are *outdated* if a TLS handshake has
+    /// revealed that a rotation has begun or ended.
     fn needs_certificate(&self) -> bool {
         self.cell.is_outdated() || self.cell.get().is_past_half_life(SystemTime::now())
     }
 
-    /// Returns whether [`Self::run`] has something to do. A connection must have been opened before.
+    /// Returns whether [`Self::run`] has something to do: to renew the certificate, or to confirm one that
+    /// the new CA has signed. A connection must have been opened before, because only its handshake reveals a
+    /// rotation.
     pub fn is_due(&self) -> bool {
         self.needs_certificate() || self.cell.get().is_ready_for_new_authority()
     }
 
-    /// Renews the certificate if necessary. Else confirms it again, because an earlier command may have ended
-    /// before it could.
+    /// Renews the certificate if necessary. Otherwise confirms it again, because the command that renewed it
+    /// may have ended before its confirmation.
     pub async fn run(self, channel: Channel) {
         if self.needs_certificate() {
             self.renew(channel).await;
@@ -54,14 +58,14 @@ impl CertificateRenewal {
     pub async fn renew(self, channel: Channel) {
         let name = &self.context;
         let current = self.cell.get();
-        let renewed = match renew(&current, channel.clone()).await {
+        let stored = match renew(&current, channel.clone()).await {
             Ok(renewed) => {
                 self.cell.set(renewed.clone());
                 self.store(&current, &renewed)
             }
             Err(error) => Err(Failure::failed(error.to_string())),
         };
-        match renewed {
+        match stored {
             Ok(Some(context)) => {
                 let replaced = docker_contexts::replace_certificates(current.cert_pem(), &context);
                 if let Err(failure) = replaced {
@@ -73,22 +77,31 @@ impl CertificateRenewal {
                 }
                 confirm(&self.cell.get(), channel).await;
             }
+            // Another command has stored other credentials meanwhile, which must not be overwritten.
             Ok(None) => {}
-            Err(failure) => {
-                let remaining = current.not_after().duration_since(SystemTime::now()).unwrap_or_default();
-                if self.cell.is_outdated() || self.cell.get().ca_hashes() != current.ca_hashes() {
-                    eprintln!(
-                        "the context {name} needs a certificate of the cluster's new authority, and cannot be renewed: {}",
-                        failure.message
-                    );
-                } else if remaining < NOTICE_PERIOD {
-                    eprintln!(
-                        "the certificate of the context {name} expires in {} days, and cannot be renewed: {}",
-                        remaining.as_secs() / DAY.as_secs(),
-                        failure.message
-                    );
-                }
-            }
+            Err(failure) => self.warn_if_urgent(&current, &failure),
+        }
+    }
+
+    /// Reports a failed renewal of the credentials `current` if they will soon stop working: because of a
+    /// rotation, or because they expire.
+    fn warn_if_urgent(&self, current: &Credentials, failure: &Failure) {
+        let name = &self.context;
+        let remaining = current.not_after().duration_since(SystemTime::now()).unwrap_or_default();
+        // If only storing has failed, the cell has the renewed credentials. Their CAs then reveal the
+        // rotation.
+        let is_rotating = self.cell.is_outdated() || self.cell.get().ca_hashes() != current.ca_hashes();
+        if is_rotating {
+            eprintln!(
+                "the context {name} needs a certificate of the cluster's new authority, and cannot be renewed: {}",
+                failure.message
+            );
+        } else if remaining < NOTICE_PERIOD {
+            eprintln!(
+                "the certificate of the context {name} expires in {} days, and cannot be renewed: {}",
+                remaining.as_secs() / DAY.as_secs(),
+                failure.message
+            );
         }
     }
 

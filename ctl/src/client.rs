@@ -1,5 +1,9 @@
-//! The client that all commands use. It wraps the client of `wharf-client`, and adds the context from which
-//! its addresses and credentials come, the updates of that context, and errors that have exit codes.
+//! The client that all commands use. It wraps the client of `wharf-client`, and adds errors that have exit
+//! codes.
+//!
+//! Its addresses and credentials come from a *context*, the stored access to one cluster, or from a login
+//! through environment variables. While a command runs, the hooks in `context_updates.rs` keep the context's
+//! addresses and certificate up to date in the background.
 
 use crate::{
     certificate_renewal::CertificateRenewal,
@@ -31,14 +35,16 @@ const CONTEXT_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Result of one attempt of a call.
 type Reply<T> = std::result::Result<Response<T>, Status>;
 
-/// Client of one cluster. A context stores the addresses and credentials for a cluster.
+/// Client of one cluster.
 pub struct Client {
     client: wharf_client::Client,
+    /// Connections to the controllers, shared with `client`.
     controllers: Arc<Controllers>,
+    /// Background updates of the context.
     updates: Arc<ContextUpdates>,
     /// True if the addresses come from `--controller`.
     has_named_controllers: bool,
-    /// Name of the context, or of the variable that replaces it.
+    /// Name of the context, or of the environment variable that the login came from.
     pub context: String,
     /// Current credentials.
     pub credentials: CredentialsCell,
@@ -71,6 +77,8 @@ impl Client {
         let credentials = context.credentials().map_err(|error| Failure::failed(format_error(&error)))?;
         let settings = contexts.settings()?;
         let registry = settings.registries.get(&name).cloned();
+        // A certificate from `wharf auth login` with a token or a provider lasts only some hours. The user
+        // must log in again after that, so only other certificates get a renewal.
         let origin = if settings.find_login(&name, &credentials).is_some() {
             Origin::SavedLogin
         } else {
@@ -83,6 +91,7 @@ impl Client {
             cell: credentials.clone(),
         });
         let addresses = context.addresses;
+        // Addresses from `--controller` are for this command only, so they must not change the context.
         let pending_addresses = controllers.is_empty().then(|| AddressUpdate {
             contexts,
             context: name.clone(),
@@ -90,6 +99,7 @@ impl Client {
         });
         let tasks = Mutex::new(UpdateTasks { pending_addresses, pending_renewal, ..UpdateTasks::default() });
         let updates = ContextUpdates { context: name, origin, credentials, tasks };
+        // `new` does not read the option `context`: the name is in `updates`.
         Ok(Self::new(updates, addresses, registry, GlobalOptions { context: None, controllers, timeout }))
     }
 
@@ -180,7 +190,7 @@ impl Client {
         Ok(self.client.call_service(call).await?)
     }
 
-    /// Makes a call about routes.
+    /// Makes a call of the proxy API, which manages routes by host name and their certificates.
     pub async fn call_proxy<T>(
         &self,
         call: impl AsyncFn(ProxyApiClient<Transport>) -> Reply<T>,
@@ -207,6 +217,7 @@ impl Client {
         max_duration: Duration,
         write: impl Fn(Api) -> F,
     ) -> Result<T> {
+        // After Ctrl+C, this flag lets the program say that the cluster continues with the change.
         HAS_WRITTEN.store(true, Ordering::Relaxed);
         Ok(self.controllers.call_once(max_duration, |transport| write(create_api(transport))).await?)
     }
@@ -231,6 +242,8 @@ impl Client {
     /// # Errors
     /// If no controller can be reached.
     pub async fn renew_certificate(&self) -> Result<()> {
+        // Connecting may already start the renewal in the background, if it is due. It is then in `running`,
+        // and no longer pending.
         let connection = self.controllers.connect().await?;
         let mut tasks = self.updates.tasks.lock().await;
         let renewal = tasks.pending_renewal.take();
@@ -251,7 +264,8 @@ impl Client {
     }
 }
 
-/// Explains the answer of a controller that does not know a call. `lack` continues the words "this cluster".
+/// Turns the status `Unimplemented` of an older controller into advice to upgrade. `lack` completes the
+/// sentence "this cluster …", such as `has no routes yet`.
 pub(crate) fn explain_unknown_call(status: Status, lack: &str) -> Status {
     match status.code() {
         Code::Unimplemented => {

@@ -14,8 +14,8 @@ use wharf_proto::v1::{
 /// address.
 pub const HOST_LABEL: &str = "wharf.host";
 
-/// Returns the host in an address, unless it is invalid or leads to this machine, as the end of a forwarded
-/// port does.
+/// Returns the host in an address. Returns `None` if it is invalid, or is the loopback interface. Such an
+/// address may be the local end of a forwarded port, and says nothing about the remote machine.
 pub fn parse_remote_host(address: &str) -> Option<String> {
     match SubjectName::from_address(address).ok()? {
         SubjectName::Ip(ip) if ip.is_loopback() => None,
@@ -35,9 +35,11 @@ pub fn shares_machine(node: &Node, controller: &Controller) -> bool {
     own.is_some() && own == parse_remote_host(&controller.address)
 }
 
-/// Adds [`HOST_LABEL`] to one node in `nodes`, without changing the cluster. If this client reaches its
-/// controller at an address that the controller does not advertise, that host also reaches the node on the
-/// same machine. The controller is identified by its certificate. An existing label stays.
+/// Adds [`HOST_LABEL`] to at most one node in the list `nodes`. The cluster is not changed.
+///
+/// If this client reaches a controller at an address that no controller advertises, that address is probably
+/// the outside of a NAT gateway. Its host then also leads to the node on the controller's machine, so that
+/// node gets the label, unless it has one already.
 pub async fn label_connected_node(client: &Client, nodes: &mut [Node]) {
     // The address of the current connection is the first.
     let Some(address) = client.addresses().into_iter().next() else { return };
@@ -49,6 +51,7 @@ pub async fn label_connected_node(client: &Client, nodes: &mut [Node]) {
     if controllers.iter().any(|controller| controller.address == address) {
         return;
     }
+    // The address does not tell which controller this is, but its certificate does.
     let Ok(leaf) = fetch_certificate(&address, Role::Controller, &client.credentials.get()).await else {
         return;
     };

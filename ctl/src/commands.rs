@@ -49,7 +49,9 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         timeout: call_timeout,
     };
     let client = OnceCell::new();
-    // Some commands continue without a cluster, so the failure of a login waits until they need the client.
+    // Environment variables such as `WHARF_TOKEN` can request a login in place of a stored context. It must
+    // happen now, because `open_client` is not async. Some commands turn out to need no cluster, so a failure
+    // is only reported when the command asks for the client.
     let mut login_failure = None;
     if options.context.is_none() && EnvironmentLogin::is_requested() && may_use_cluster(&cli.command) {
         match Client::log_in(options).await {
@@ -71,6 +73,8 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         }
     };
     let result = execute(cli.command, &open_client, options, wait_timeout, given_timeout).await;
+    // Suggestions and updates of the context need the client, so they are skipped if the command has used
+    // none.
     let Some(client) = client.get() else { return result };
     let result = match result {
         Err(failure) => Err(suggestions::add_suggestion(client, failure).await),
@@ -84,6 +88,7 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
 /// requests.
 fn may_use_cluster(command: &Command) -> bool {
     match command {
+        // Without a name, `wharf context docker` exports the login of the environment.
         Command::Context(command) => matches!(command, ContextCommand::Docker { name: None, .. }),
         Command::Config(Config { stored: None, .. })
         | Command::Auth(AuthCommand::Login(_))

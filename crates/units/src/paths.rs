@@ -1,7 +1,8 @@
 //! Paths in containers and build contexts, which have no links to follow.
 
 /// Resolves `path` from a directory, and removes `.`, `..` and superfluous slashes. The result is relative to
-/// the root, which it cannot leave.
+/// the root, which it cannot leave. From `/app`, `../etc/./hosts` gives `etc/hosts`, and so does
+/// `../../etc/hosts`.
 pub fn resolve_in_root(directory: &str, path: &str) -> String {
     let start = if path.starts_with('/') { "" } else { directory };
     let mut parts = Vec::new();

@@ -43,9 +43,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let mut nanos: u128 = 0;
     let mut rest = text;
     while !rest.is_empty() {
-        let (number, after) = split_number(rest).ok_or(UnitError::Malformed { expected: DURATION_FORM })?;
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, remaining) = after.split_at(end);
+        // Each iteration takes one number and its unit: `1m30s` gives `1` and `m`, and leaves `30s`.
+        let (number, after_number) =
+            split_number(rest).ok_or(UnitError::Malformed { expected: DURATION_FORM })?;
+        let unit_length =
+            after_number.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after_number.len());
+        let (unit, remaining) = after_number.split_at(unit_length);
         let scale: u64 = match unit {
             "ns" => 1,
             // The micro sign and the Greek letter mu look the same.
@@ -123,11 +126,15 @@ pub fn format_bytes(bytes: u64) -> String {
     if mib >= 1024.0 { format!("{:.1}GiB", mib / 1024.0) } else { format!("{mib:.0}MiB") }
 }
 
-/// Formats a size as a setting, with the largest unit in which it is a whole number.
+/// Formats a size without rounding, with the largest unit in which it is a whole number: `2G`, `1536M`,
+/// `1000`.
 pub fn format_exact_bytes(bytes: u64) -> String {
-    let units = [(30, "G"), (20, "M"), (10, "K")];
-    let unit = units.into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
-    unit.map_or_else(|| bytes.to_string(), |(bits, unit)| format!("{}{unit}", bytes >> bits))
+    for (scale, unit) in [(1u64 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")] {
+        if bytes > 0 && bytes.is_multiple_of(scale) {
+            return format!("{}{unit}", bytes / scale);
+        }
+    }
+    bytes.to_string()
 }
 
 /// Parses a number of CPUs, and returns it in billionths.
@@ -145,6 +152,7 @@ pub fn format_cpus(nano_cpus: u64) -> String {
     format_decimal(u128::from(nano_cpus), u128::from(NANOS_PER_CPU))
 }
 
+/// Returns the value if it also fits into an `i64`.
 fn fit_signed(value: u128) -> Result<u64, UnitError> {
     i64::try_from(value).map(i64::unsigned_abs).map_err(|_overflow| UnitError::TooLarge)
 }
@@ -157,6 +165,7 @@ fn split_number(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Multiplies a decimal number by `scale` without floating-point arithmetic. The result is rounded down.
+/// `form` describes the expected format in errors.
 fn multiply(number: &str, scale: u64, form: &'static str) -> Result<u128, UnitError> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if fraction.contains('.') {
@@ -165,12 +174,16 @@ fn multiply(number: &str, scale: u64, form: &'static str) -> Result<u128, UnitEr
     let scale = u128::from(scale);
     let whole: u128 =
         if whole.is_empty() { 0 } else { whole.parse().map_err(|_overflow| UnitError::TooLarge)? };
-    // From the last digit on, so that the result is exact for any number of digits.
-    let part = fraction.bytes().rfold(0, |rest, digit| (rest + u128::from(digit - b'0') * scale) / 10);
-    whole.checked_mul(scale).and_then(|value| value.checked_add(part)).ok_or(UnitError::TooLarge)
+    // Calculates `0.FRACTION * scale` from the last digit to the first, so that no number of digits can
+    // overflow. For `.25` and the scale 1000: (0 + 5 * 1000) / 10 = 500, and then (500 + 2 * 1000) / 10 =
+    // 250.
+    let scaled_fraction =
+        fraction.bytes().rfold(0, |sum, digit| (sum + u128::from(digit - b'0') * scale) / 10);
+    whole.checked_mul(scale).and_then(|value| value.checked_add(scaled_fraction)).ok_or(UnitError::TooLarge)
 }
 
-/// Formats `value / unit` as a decimal number without trailing zeros.
+/// Formats `value / unit` as a decimal number without trailing zeros: 1050 / 1000 is `1.05`. `unit` must be a
+/// power of ten.
 fn format_decimal(value: u128, unit: u128) -> String {
     let whole = value / unit;
     let rest = value % unit;

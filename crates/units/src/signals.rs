@@ -27,6 +27,7 @@ pub fn parse_signal(text: &str) -> Result<i32, UnknownSignal> {
 
 fn find_number(name: &str) -> Option<i32> {
     let name = name.strip_prefix("SIG").unwrap_or(name);
+    // Parses what follows `RTMIN` or `RTMAX`: nothing, or the sign and a number, as in `+3`.
     let parse_offset = |rest: &str, sign| match rest {
         "" => Some(0),
         _ => rest.strip_prefix(sign)?.parse().ok().filter(|offset| (0..=MAX_SIGNAL - RTMIN).contains(offset)),
@@ -40,7 +41,7 @@ fn find_number(name: &str) -> Option<i32> {
     }
 }
 
-/// Returns the name of a signal, such as `SIGTERM` or `SIGRTMIN+3`, or its number if it has no name.
+/// Returns the name of a signal, such as `SIGTERM` or `SIGRTMIN+3`, or `signal N` if it has no name.
 #[must_use]
 pub fn signal_name(signal: i32) -> String {
     match (1..).zip(SIGNAL_NAMES).find(|(number, _)| *number == signal) {

@@ -185,7 +185,8 @@ pub enum RevocableRole {
     Admin,
     /// Registry that has joined the cluster
     Registry,
-    // The list of identities has these roles, too. They get advice.
+    // These roles cannot be revoked, but `wharf certificate ls` shows them. They are accepted so that the
+    // error can name the right command (`commands/cluster/certificate.rs`).
     #[value(hide = true)]
     User,
     #[value(hide = true)]

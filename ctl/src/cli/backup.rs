@@ -1,4 +1,7 @@
 //! Arguments of `wharf backup` and `wharf restore`.
+//!
+//! `wharf backup` takes exactly one *action*: a backup file, or one of `REPOSITORY_ACTIONS`. Most other
+//! options belong to one action, and so conflict with the others.
 
 use super::store::parse_key_value;
 use clap::{ArgGroup, Args, ValueEnum};

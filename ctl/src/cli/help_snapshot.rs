@@ -34,18 +34,26 @@ fn find_global_options(help: &str) -> String {
 /// Appends the help of each subcommand, including hidden ones, without the options that all of them have.
 fn append_subcommands(parent: &mut Command, global_options: &str, page: &mut String) {
     for command in parent.get_subcommands_mut().filter(|command| command.get_name() != "help") {
-        let help = render_help(command).replace(global_options, "");
-        let help = HELP_OPTIONS.iter().fold(help, |help, option| help.replace(option, ""));
-        let help = help.replace("\n\n\n", "\n\n").replace("Options:\n\n", "");
+        let help = remove_common_options(&render_help(command), global_options);
         let name = command.get_bin_name().expect("the command is built");
+        // `wharf node` gets the heading `##`, and `wharf node drain` gets `###`.
         let level = "#".repeat(name.split(' ').count());
-        let help = help.trim_end().trim_end_matches("\n\nOptions:");
         page.push_str(&format!("\n{level} `{name}`\n\n```text\n{help}\n```\n"));
         append_subcommands(command, global_options, page);
     }
 }
 
-/// Returns the commands and flags in a help text.
+/// Removes the global options and `--help` from a help text, and the heading `Options:` if no option is left.
+fn remove_common_options(help: &str, global_options: &str) -> String {
+    let mut help = help.replace(global_options, "");
+    for option in HELP_OPTIONS {
+        help = help.replace(option, "");
+    }
+    let help = help.replace("\n\n\n", "\n\n").replace("Options:\n\n", "");
+    help.trim_end().trim_end_matches("\n\nOptions:").to_owned()
+}
+
+/// Returns the commands and flags in the generated page, such as `wharf logs` and `wharf logs --follow`.
 fn commands_and_flags(help: &str) -> BTreeSet<String> {
     let mut command = "";
     let mut found = BTreeSet::new();

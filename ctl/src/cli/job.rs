@@ -1,4 +1,5 @@
-//! Options of `wharf job`.
+//! Arguments of `wharf job`. A job is a service whose tasks run to completion. A job with parameters runs on
+//! request, and each such execution is a numbered *run*.
 
 use clap::Subcommand;
 

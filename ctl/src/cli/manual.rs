@@ -30,6 +30,7 @@ fn read_pages() -> Vec<(PathBuf, String)> {
 /// Returns the words of each call of `wharf` in a line for the shell or for cron.
 fn find_calls(line: &str) -> Vec<Vec<String>> {
     let pipeline = line.trim().split(" # ").next().unwrap_or_default();
+    // Words before the program: assignments of variables, and the time fields of cron.
     let is_prefix =
         |word: &String| word.contains('=') || word.chars().all(|c| c.is_ascii_digit() || c == '*');
     pipeline
@@ -71,6 +72,7 @@ fn commands_in_code_blocks_parse() {
 fn commands_and_options_in_sentences_exist() {
     let list_spans = |text: &str| {
         let text = text.replace("```", "");
+        // Every second piece is between backticks. `COMMAND` stands for any command, so it cannot be checked.
         let spans = text.split('`').skip(1).step_by(2).filter(|span| !span.contains("COMMAND"));
         spans.map(|span| span.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
@@ -82,6 +84,7 @@ fn commands_and_options_in_sentences_exist() {
 fn list_commands<'a>(command: &'a Command, name: &str) -> Vec<(String, &'a Command)> {
     let mut commands = vec![(name.to_owned(), command)];
     for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        // `config-object` is a second name for the subcommands of `config`.
         if subcommand.get_name() != "config-object" {
             commands.extend(list_commands(subcommand, &format!("{name} {}", subcommand.get_name())));
         }

@@ -1,4 +1,5 @@
-//! Arguments of `wharf notify`.
+//! Arguments of `wharf notify`. A *target* is a notification channel, such as a mail address, a chat or a
+//! webhook. A *silence* suppresses notifications about some problems for a time.
 
 use super::Format;
 use clap::{Args, Subcommand, ValueEnum};

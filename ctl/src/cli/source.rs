@@ -1,4 +1,8 @@
 //! Arguments of `wharf source`.
+//!
+//! A *source* is a Git repository from which the cluster deploys a stack whenever it changes. A *preview* is
+//! an additional stack for another branch of that repository. A *forge* is the Git hosting service, such as
+//! GitHub, to which the cluster reports the result for each commit.
 
 use super::Format;
 use clap::{Args, Subcommand};
@@ -184,7 +188,7 @@ pub struct SourceSettings {
     pub detach: bool,
 }
 
-/// Parses a duration above 0, or `forever`, which is 0 in requests.
+/// Parses a duration of at least one second, or `forever`. The API represents `forever` as 0.
 fn parse_keep_time(text: &str) -> anyhow::Result<Duration> {
     if text == "forever" {
         return Ok(Duration::ZERO);

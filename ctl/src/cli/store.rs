@@ -1,4 +1,5 @@
-//! Arguments of `wharf secret` and `config-object`.
+//! Arguments of `wharf secret` and `config-object`. Secrets and configs are both files that the cluster
+//! stores, so they share most subcommands. A *recipient* is a public key of the encryption tool age.
 
 use super::Format;
 use clap::{Args, Subcommand};

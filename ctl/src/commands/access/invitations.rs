@@ -26,20 +26,23 @@ pub(super) async fn add_user(client: &Client, invitation: Invitation, roles: Giv
     let record = AccessRecord { name: invitation.name.clone(), ..AccessRecord::default() };
     let warnings = check_roles(client, &invitation.name, &roles).await?;
     invite(client, record, create_account(AccountKind::User, roles), invitation).await?;
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
     Ok(())
 }
 
-/// Returns warnings about roles that may be a mistake. A role can come before its stack, so these are not
-/// errors.
+/// Returns warnings about roles that may be a mistake: none at all, or a role for a stack that does not
+/// exist. The stack may be created later, so these are not errors.
 async fn check_roles(client: &Client, name: &str, given: &GivenRoles) -> Result<Vec<String>> {
     if given.roles.is_empty() && given.groups.is_empty() {
         return Ok(vec![format!("{name} has no role, and may do nothing; see: wharf user set --help")]);
     }
     let stacks = into_stacks(client.get(&list_request(Kind::Stack)).await?);
     let unknown = given.roles.iter().filter(|grant| {
-        !grant.stacks.to_string().ends_with('*')
-            && !stacks.iter().any(|stack| grant.stacks.matches(&stack.name))
+        // A pattern such as `team-*` need not match any stack yet.
+        let is_pattern = grant.stacks.to_string().ends_with('*');
+        !is_pattern && !stacks.iter().any(|stack| grant.stacks.matches(&stack.name))
     });
     Ok(unknown
         .map(|grant| format!("there is no stack {} yet; check the role {grant}", grant.stacks))
@@ -55,13 +58,15 @@ pub(super) async fn reset_user(client: &Client, invitation: Invitation) -> Resul
             user.provider
         )));
     }
-    if invitation.expires.is_none() && user.expires.is_some_and(|end| end <= time_after(Duration::ZERO)) {
+    let now = time_after(Duration::ZERO);
+    if invitation.expires.is_none() && user.expires.is_some_and(|end| end <= now) {
         return Err(Failure::usage(format!("user {name} has expired; give a new end with --expires")));
     }
     invite(client, record, user, invitation).await
 }
 
-/// Stores a user with a new id and a new code. Prints the code, or redeems it for a context file.
+/// Stores a user with a new id and a new code. Certificates name the id, so all earlier ones end. Prints the
+/// code, or redeems it for a context file.
 async fn invite(
     client: &Client,
     record: AccessRecord,
@@ -75,6 +80,7 @@ async fn invite(
     if let Some(Expiry(duration)) = expires {
         user.expires = duration.map(time_after);
     }
+    // The code must not outlast the account.
     let code_end = time_after(code_ttl).min(user.expires.unwrap_or(u64::MAX));
     let code = OneTimeCode(store_with_secret(client, record, user, Some(code_end)).await?);
     let Some(file) = context_file else {
@@ -97,7 +103,10 @@ async fn invite(
     ))
 }
 
+/// Logs in with the code, and writes the resulting credentials as a context file.
 async fn write_context(client: &Client, name: &str, code: OneTimeCode, file: &Path) -> Result<()> {
+    // The login uses the addresses that work from this machine. The file gets those in the code, which are
+    // for others.
     let cluster = ClusterUrl { addresses: client.addresses(), ..code.0.cluster.clone() };
     let logged_in =
         LoginClient { cluster, timeout: client.timeout }.authenticate(Proof::Code(code.to_string())).await?;
@@ -115,7 +124,8 @@ pub(super) fn create_account(kind: AccountKind, given: GivenRoles) -> Account {
     Account { kind: kind.to_string(), roles, groups: given.groups, ..Account::default() }
 }
 
-/// Stores an account with a new id and a new secret, and returns both. `expires` is the end of the secret.
+/// Stores an account with a new id and a new secret, and returns a token that contains both. `expires` is the
+/// time at which the secret expires.
 pub(super) async fn store_with_secret(
     client: &Client,
     record: AccessRecord,
@@ -137,7 +147,8 @@ pub(super) async fn store_with_secret(
 /// addresses of the controllers.
 pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
     let controllers = into_controllers(client.get(&list_request(Kind::Controller)).await?);
-    // During a rotation, the URL needs the hash of the new authority.
+    // The URL contains the hash of the cluster's newest CA. Credentials are outdated if a rotation of the CA
+    // has begun or ended since they were issued, so they must be renewed first.
     if client.credentials.is_outdated() {
         client.renew_certificate().await?;
     }
@@ -152,28 +163,37 @@ pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
         .map(|controller| controller.address)
         .filter(|address| !address.is_empty())
         .collect();
-    let is_loopback = |address: &str| {
-        address.starts_with("localhost:")
-            || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
-    };
-    // The context's own addresses come first, such as DNS names. Loopback addresses are useless to others, so
-    // they are only kept if the controllers advertise nothing.
-    let mut addresses = client.addresses();
-    addresses
-        .retain(|address| !advertised.contains(address) && (advertised.is_empty() || !is_loopback(address)));
-    addresses.extend(advertised);
     let url = ClusterUrl {
-        addresses,
+        addresses: choose_addresses(client.addresses(), advertised),
         ca_hash: client.credentials.get().ca_hash(),
         registry: client.registry.clone(),
     };
-    // A token with such an address could not be parsed.
+    // Parsing rejects an invalid address now. Otherwise it would end up in a code or token that nobody can
+    // use.
     url.to_string().parse().map_err(|_| {
         Failure::failed(format!(
             "an address in {url} is not HOST:PORT; correct it with: wharf context set {}",
             client.context
         ))
     })
+}
+
+/// Returns the addresses that others should try: first those that only this context has, such as DNS names,
+/// and then those that the controllers advertise.
+fn choose_addresses(of_context: Vec<String>, advertised: Vec<String>) -> Vec<String> {
+    let is_loopback = |address: &str| {
+        address.starts_with("localhost:")
+            || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+    };
+    let mut addresses = of_context;
+    addresses.retain(|address| !advertised.contains(address));
+    // Loopback addresses are useless on other machines, so they are only kept if the controllers advertise
+    // nothing.
+    if !advertised.is_empty() {
+        addresses.retain(|address| !is_loopback(address));
+    }
+    addresses.extend(advertised);
+    addresses
 }
 
 /// Returns the time after a duration from now, in milliseconds since the epoch.

@@ -1,4 +1,5 @@
-//! `wharf auth login`: gets a certificate for a new key, and saves both as a context.
+//! `wharf auth login`: gets a certificate for a new key, and saves both as a context (the stored access to a
+//! cluster).
 //!
 //! The user proves an identity with a one-time code, a token, or an identity token of an OpenID Connect
 //! provider. Codes and tokens contain the cluster's address. For a provider, the address comes from a URL, or
@@ -37,25 +38,26 @@ struct Request {
     cluster: ClusterUrl,
     /// Code or token; `None` for a login through a provider.
     secret: Option<Proof>,
+    /// Provider of the earlier login, if that is repeated.
     provider: Option<String>,
-    /// Context whose login is repeated.
-    repeated: Option<String>,
+    /// Name of the context whose login through a provider is repeated.
+    repeated_context: Option<String>,
 }
 
 pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Result<()> {
     let contexts = Contexts::open()?;
-    let Request { cluster, secret, provider, repeated } =
+    let Request { cluster, secret, provider, repeated_context } =
         read_request(&contexts, options.context, &args).await?;
-    let name = args.name.clone().or(repeated.clone()).or(options.context.map(str::to_owned));
-    // These checks come first, because a code works only once.
-    if let Some(name) = name.as_deref()
+    let wanted_name = args.name.clone().or(repeated_context.clone()).or(options.context.map(str::to_owned));
+    // A code works only once. So what could prevent saving the context is checked before the login.
+    if let Some(name) = wanted_name.as_deref()
         && !can_save(&contexts, name, None)?
     {
         return Err(Failure::conflict(format!(
             "context {name} belongs to an admin; choose a name with --as"
         )));
     }
-    // Check that the settings can be written.
+    // An update without a change checks that the settings can be written.
     contexts.update_settings(|_| ())?;
 
     let client = options.create_login_client(cluster);
@@ -66,39 +68,53 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
         }
     };
     let logged_in = client.authenticate(proof.clone()).await?;
-    logged_in.warnings.iter().for_each(|warning| eprintln!("warning: {}", sanitize(warning)));
-    let name = match name {
+    for warning in &logged_in.warnings {
+        eprintln!("warning: {}", sanitize(warning));
+    }
+    // The wanted name may belong to a context of another cluster. Only the new certificate reveals that: the
+    // CA in the URL does not identify a cluster, because CAs change. The code is used up by now, so the login
+    // gets another name instead of failing.
+    let name = match wanted_name {
         Some(name) if can_save(&contexts, &name, Some(&logged_in))? => name,
-        // The context belongs to another cluster. Only the login reveals this, because CAs change, and the
-        // login has used up its code.
         _ => choose_name(&contexts, &logged_in)?,
     };
     save(&contexts, &ClientContext::new(&name, list_addresses(&client, &logged_in), &logged_in.credentials))?;
     let account = logged_in.credentials.identity().id.clone();
-    let saved = match proof {
+    // A certificate from a code renews itself. One from a token or a provider lasts only some hours, so the
+    // settings record where it came from, and the user is told when it ends.
+    let temporary_login = match proof {
         Proof::Code(_) => None,
         Proof::Token(_) => Some(SavedLogin { account, provider: None }),
         Proof::IdentityToken(token) => Some(SavedLogin { account, provider: Some(token.provider) }),
     };
-    // The certificate of a code renews itself, so only other logins have an end to show.
-    let end = if saved.is_some() {
+    let end = if temporary_login.is_some() {
         format!(" until {}", humantime::format_rfc3339_seconds(logged_in.credentials.not_after()))
     } else {
         String::new()
     };
     contexts.update_settings(|settings| {
         settings.logins.remove(&name);
-        settings.logins.extend(saved.map(|saved| (name.clone(), saved)));
+        if let Some(login) = temporary_login {
+            settings.logins.insert(name.clone(), login);
+        }
         if let Some(registry) = client.cluster.registry {
             settings.registries.entry(name.clone()).or_insert(registry);
         }
-        if repeated.as_ref() != Some(&name) {
+        // A new login becomes the current context. Repeating a login does not switch contexts.
+        if repeated_context.as_ref() != Some(&name) {
             settings.current = Some(name.clone());
         }
     })?;
     print_line(&format!("logged in as {} ({}){}, in context {name}", logged_in.account, logged_in.roles, end))
 }
 
+/// Finds out how the user wants to log in. The first of these applies:
+///
+/// 1. `--code-file`: the code, token or URL in that file.
+/// 2. A URL as argument or in the environment: a provider of that cluster.
+/// 3. The current context came from a provider, or an option asks for one: a provider of the context's
+///    cluster.
+/// 4. The code, token or URL on standard input.
 async fn read_request(contexts: &Contexts, context: Option<&str>, args: &AuthLogin) -> Result<Request> {
     if let Some(file) = &args.code_file {
         return parse_input(&read_input(file).await?);
@@ -110,16 +126,17 @@ async fn read_request(contexts: &Contexts, context: Option<&str>, args: &AuthLog
             ));
         }
         let cluster = text.parse().map_err(|error| Failure::usage(format!("{error}")))?;
-        return Ok(Request { cluster, secret: None, provider: None, repeated: None });
+        return Ok(Request { cluster, secret: None, provider: None, repeated_context: None });
     }
     let wants_provider = args.provider.is_some() || args.device || args.browser;
     match find_current(contexts, context) {
-        Some(request) if request.repeated.is_some() || wants_provider => Ok(request),
+        Some(request) if request.repeated_context.is_some() || wants_provider => Ok(request),
         _ => parse_input(&read_input(Path::new("-")).await?),
     }
 }
 
-/// Returns a login through a provider at the cluster of the current context. A first login has no context.
+/// Returns a login through a provider at the cluster of the given or current context. Returns `None` if there
+/// is no usable context, as before the first login.
 fn find_current(contexts: &Contexts, given: Option<&str>) -> Option<Request> {
     let context = contexts.load(&contexts.select(given).ok()?).ok()?;
     let credentials = context.credentials().ok()?;
@@ -127,7 +144,8 @@ fn find_current(contexts: &Contexts, given: Option<&str>) -> Option<Request> {
     let provider = settings.find_login(&context.name, &credentials).and_then(|login| login.provider.clone());
     let registry = settings.registries.get(&context.name).cloned();
     let cluster = ClusterUrl { addresses: context.addresses, ca_hash: credentials.ca_hash(), registry };
-    Some(Request { cluster, secret: None, repeated: provider.is_some().then_some(context.name), provider })
+    let repeated_context = if provider.is_some() { Some(context.name) } else { None };
+    Some(Request { cluster, secret: None, provider, repeated_context })
 }
 
 async fn read_input(file: &Path) -> Result<String> {
@@ -144,19 +162,23 @@ async fn read_input(file: &Path) -> Result<String> {
         .map_err(|error| Failure::failed(format!("cannot read the code: {error}")))
 }
 
+/// Parses a one-time code, a token, or the URL of a cluster.
 fn parse_input(text: &str) -> Result<Request> {
     let (cluster, secret) =
         match (text.parse::<OneTimeCode>(), text.parse::<AccessToken>(), text.parse::<ClusterUrl>()) {
             (Ok(code), ..) => (code.0.cluster, Some(Proof::Code(text.to_owned()))),
             (_, Ok(token), _) => (token.cluster, Some(Proof::Token(text.to_owned()))),
             (.., Ok(cluster)) => (cluster, None),
+            // Reports a damaged token as such. For anything else, reports why the text is not a code.
             (_, Err(error @ AccessTextError::Damaged), _) | (Err(error), ..) => {
                 return Err(Failure::usage(error.to_string()));
             }
         };
-    Ok(Request { cluster, secret, provider: None, repeated: None })
+    Ok(Request { cluster, secret, provider: None, repeated_context: None })
 }
 
+/// Gets an identity token from a provider. In a CI job, that is the job's own token, unless `--device` or
+/// `--browser` is given. Otherwise a person logs in.
 async fn fetch_identity_token(
     client: &LoginClient,
     provider: Option<&str>,
@@ -172,7 +194,8 @@ async fn fetch_identity_token(
     if let (None, Some(tokens)) = (flow, JobTokens::find()) {
         return Ok(Proof::IdentityToken(tokens.fetch(client, provider).await?));
     }
-    match find_providers(client, false, provider).await?.as_slice() {
+    let for_jobs = false;
+    match find_providers(client, for_jobs, provider).await?.as_slice() {
         [provider] => Ok(Proof::IdentityToken(ask_person(provider, flow).await?)),
         providers => {
             let names: Vec<&str> = providers.iter().map(|provider| provider.name.as_str()).collect();
@@ -184,8 +207,8 @@ async fn fetch_identity_token(
     }
 }
 
-/// Returns whether a login may use this name: it is free, or belongs to a user's context for the cluster of
-/// the login.
+/// Returns whether a login may use this name: it is free, or belongs to a non-admin user's context for the
+/// same cluster. Before the login, `logged_in` is `None` and the cluster is not compared.
 fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Result<bool> {
     if !contexts.contains(name)? {
         return Ok(true);

@@ -19,7 +19,10 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
             })
         }
         PermitCommand::Add { stacks, allowed } => {
-            allowed.iter().try_for_each(|entry| Privilege::check_entry(entry)).map_err(Failure::usage)?;
+            for entry in &allowed {
+                Privilege::check_entry(entry).map_err(Failure::usage)?;
+            }
+            // Each pattern of stacks has one record, which is named after the pattern.
             let name = stacks.to_string();
             let record = records::find(client, AccessKind::Permit, &name).await?;
             change(client, record.unwrap_or(AccessRecord { name, ..AccessRecord::default() }), &allowed, &[])
@@ -30,12 +33,14 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
             let record = record.ok_or_else(|| {
                 Failure::not_found(format!("there is no permit for {stacks}; to list them: wharf permit ls"))
             })?;
+            // Without arguments, everything is removed.
             let removed = if allowed.is_empty() { get_allowed(&record).to_vec() } else { allowed };
             change(client, record, &[], &removed).await
         }
     }
 }
 
+/// Changes what a permit allows, and prints the result. A permit that allows nothing any more is removed.
 async fn change(client: &Client, record: AccessRecord, added: &[String], removed: &[String]) -> Result<()> {
     let stacks = record.name.clone();
     let mut allowed = get_allowed(&record).to_vec();

@@ -25,6 +25,7 @@ pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()>
         ProviderCommand::Set(settings) => {
             let (record, provider) = find(client, &settings.name).await?;
             let name = settings.name.clone();
+            // The leader tries to read the provider's keys only if the way to reach it changes.
             let check_issuer =
                 !settings.no_check && (settings.issuer.is_some() || settings.ca_file.is_some());
             store(client, record, apply_settings(provider, settings)?, check_issuer).await?;
@@ -59,9 +60,11 @@ pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()>
 
 async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Result<()> {
     let defaults = if for_jobs {
-        // A token for this audience is of no use in other clusters.
+        // For jobs, the client id is the audience that their tokens must have. It contains the cluster's id,
+        // so that a token for this cluster is of no use in others.
         let client_id = format!("wharf-{}", client.credentials.get().identity().cluster);
-        // Without --issuer, the command has --github.
+        // The command line has either `--github` or `--issuer`. In the second case, `apply_settings` replaces
+        // this issuer.
         Provider {
             issuer: GITHUB_ISSUER.to_owned(),
             client_id,
@@ -97,6 +100,7 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
     }
 }
 
+/// Returns the provider with the options that were given. The others keep their values.
 fn apply_settings(current: Provider, settings: ProviderSettings) -> Result<Provider> {
     let ca_pem = match settings.ca_file {
         None => current.ca_pem,
@@ -108,6 +112,7 @@ fn apply_settings(current: Provider, settings: ProviderSettings) -> Result<Provi
                     file.display()
                 )));
             }
+            // The client is only created to check the certificates, so it needs no issuer.
             ProviderClient::new("", &pem)
                 .map_err(|cause| Failure::usage(format!("{}: {cause}", file.display())))?;
             pem
@@ -145,7 +150,8 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
             print_line(&format!("rule added to provider {name}"))
         }
         RuleCommand::Ls { provider, list } => {
-            print_rules(&find(client, &provider).await?.1.rules, list.output)
+            let (_, provider) = find(client, &provider).await?;
+            print_rules(&provider.rules, list.output)
         }
         RuleCommand::Rm { provider: name, number } => {
             let (record, mut provider) = find(client, &name).await?;
@@ -184,6 +190,7 @@ fn format_claims(rule: &LoginRule) -> String {
     rule.claims.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns a provider, and its record without the value. Storing a change needs the version in that record.
 async fn find(client: &Client, name: &str) -> Result<(AccessRecord, Provider)> {
     let mut record = records::find(client, AccessKind::Provider, name).await?.unwrap_or_default();
     match record.value.take() {
@@ -194,6 +201,7 @@ async fn find(client: &Client, name: &str) -> Result<(AccessRecord, Provider)> {
     }
 }
 
+/// Stores a provider. With `check_issuer`, the leader first checks that it can read the provider's keys.
 async fn store(client: &Client, record: AccessRecord, provider: Provider, check_issuer: bool) -> Result<()> {
     records::store_checked(
         client,

@@ -63,24 +63,28 @@ pub(crate) async fn run(client: &Client, command: QuotaCommand) -> Result<()> {
                 },
             )
         }
-        QuotaCommand::Describe { name } => {
-            let record = records::find(client, AccessKind::Quota, &name).await?;
-            let quota =
-                get_quota(&record.ok_or_else(|| Failure::not_found(format!("there is no quota {name}")))?);
-            let mut table = Table::new(&["SERVICE", "CPUS", "MEMORY", "TASKS", "PORTS"]);
-            for usage in &quota.usage {
-                let service = if usage.service.is_empty() { "(other stacks)" } else { &usage.service };
-                let cells = RESOURCES.map(|Resource { key, amount, format, .. }| {
-                    let is_missing = usage.missing_limits.iter().any(|missing| missing == key);
-                    if is_missing { "no limit".to_owned() } else { format(amount(usage)) }
-                });
-                table.add_row([service.to_owned()].into_iter().chain(cells).collect());
-            }
-            table.add_row([vec!["total".to_owned()], format_totals(&quota)].concat());
-            print_line(table.render().trim_end())
-        }
+        QuotaCommand::Describe { name } => describe(client, &name).await,
         QuotaCommand::Rm { names } => records::remove_all(client, AccessKind::Quota, &names).await,
     }
+}
+
+/// Prints what each service uses of a quota, and the totals.
+async fn describe(client: &Client, name: &str) -> Result<()> {
+    let record = records::find(client, AccessKind::Quota, name).await?;
+    let quota = get_quota(&record.ok_or_else(|| Failure::not_found(format!("there is no quota {name}")))?);
+    let mut table = Table::new(&["SERVICE", "CPUS", "MEMORY", "TASKS", "PORTS"]);
+    for usage in &quota.usage {
+        // The entry without a name is the sum of the services that this user may not see.
+        let service = if usage.service.is_empty() { "(other stacks)" } else { &usage.service };
+        let cells = RESOURCES.map(|Resource { key, amount, format, .. }| {
+            // The quota limits this resource, but the service has no limit that could be counted.
+            let lacks_limit = usage.missing_limits.iter().any(|missing| missing == key);
+            if lacks_limit { "no limit".to_owned() } else { format(amount(usage)) }
+        });
+        table.add_row([service.to_owned()].into_iter().chain(cells).collect());
+    }
+    table.add_row([vec!["total".to_owned()], format_totals(&quota)].concat());
+    print_line(table.render().trim_end())
 }
 
 fn get_quota(record: &AccessRecord) -> Quota {
@@ -92,11 +96,14 @@ fn get_quota(record: &AccessRecord) -> Quota {
 
 /// Returns the used amounts with their limits, such as `3/10`.
 fn format_totals(quota: &Quota) -> Vec<String> {
-    let format = |Resource { limit, amount, format, .. }| {
+    let format_total = |Resource { limit, amount, format, .. }| {
         let used = format(quota.usage.iter().map(amount).fold(0, u64::saturating_add));
-        limit(quota).map_or(used.clone(), |limit| format!("{used}/{}", format(limit)))
+        match limit(quota) {
+            Some(maximum) => format!("{used}/{}", format(maximum)),
+            None => used,
+        }
     };
-    RESOURCES.map(format).into()
+    RESOURCES.map(format_total).into()
 }
 
 async fn set(client: &Client, args: SetQuota) -> Result<()> {
@@ -104,6 +111,7 @@ async fn set(client: &Client, args: SetQuota) -> Result<()> {
     let known = records::find(client, AccessKind::Quota, &name).await?;
     let action = if known.is_some() { "updated" } else { "created" };
     let record = known.unwrap_or(AccessRecord { name: name.clone(), ..AccessRecord::default() });
+    // The cluster calculates the usage, so it is not sent back.
     let mut quota = Quota { usage: Vec::new(), ..get_quota(&record) };
     if !stacks.is_empty() {
         quota.stacks = stacks.iter().map(ToString::to_string).collect();
@@ -121,6 +129,7 @@ async fn set(client: &Client, args: SetQuota) -> Result<()> {
     change_limit(&mut quota.ports, "ports", ports.as_deref(), parse_number)?;
     records::store(client, AccessRecord { value: Some(Value::Quota(quota)), ..record }).await?;
     print_line(&format!("quota {name} {action}"))?;
+    // Reads the quota again to get the usage under its new settings.
     let stored = records::find(client, AccessKind::Quota, &name).await?.unwrap_or_default();
     warn_about_blocked(&get_quota(&stored));
     Ok(())
@@ -150,6 +159,7 @@ fn warn_about_blocked(quota: &Quota) {
     }
 }
 
+/// Applies the value of an option to a limit. Without a value the limit stays, and `none` removes it.
 fn change_limit<E: std::fmt::Display>(
     limit: &mut Option<u64>,
     flag: &str,

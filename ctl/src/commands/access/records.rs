@@ -1,4 +1,5 @@
-//! Reads, writes and prints the records behind users, groups, permits and quotas.
+//! Reads, writes and prints *access records*. The cluster stores each user, token, group, permit, quota and
+//! identity provider as such a record, with a name and a version.
 
 use crate::{
     cli::{Format, RoleChanges},
@@ -15,6 +16,7 @@ pub(super) fn explain_old_version(status: Status) -> Status {
     explain_unknown_call(status, "has no users yet")
 }
 
+/// Requests the record with this name, or all records of the kind if the name is empty.
 async fn request(client: &Client, kind: AccessKind, name: &str) -> Result<Vec<AccessRecord>> {
     let request = &ListAccessRequest { kind: kind.to_string(), name: name.to_owned() };
     let response = client
@@ -35,7 +37,8 @@ pub(super) async fn find(client: &Client, kind: AccessKind, name: &str) -> Resul
     }
 }
 
-/// Creates a record with the version 0, or replaces the one with this version.
+/// Stores a record. Its version must be 0 for a new record, and otherwise the version that was read, so that
+/// a concurrent change is not overwritten.
 pub(super) async fn store(client: &Client, record: AccessRecord) -> Result<()> {
     store_checked(client, record, false).await
 }

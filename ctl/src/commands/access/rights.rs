@@ -13,6 +13,7 @@ use wharf_proto::{
     v1::{GetRightsRequest, GetRightsResponse},
 };
 
+/// Returns the description of an account and its parsed roles. An empty `account` stands for the caller.
 async fn request_rights(client: &Client, account: &str) -> Result<(GetRightsResponse, Rights)> {
     let request = &GetRightsRequest { account: account.to_owned() };
     let response = client
@@ -69,6 +70,8 @@ fn print_all_actions(rights: &Rights) -> Result<()> {
     print_line(table.render().trim_end())
 }
 
+/// Runs `wharf auth can-i`. With an action, prints `yes` or `no`, and exits with 1 after `no`. Without an
+/// action, prints a table of all.
 pub(super) async fn print_abilities(client: &Client, args: CanI) -> Result<()> {
     let (_, rights) = request_rights(client, &args.account.unwrap_or_default()).await?;
     let Some(action) = Action::ALL.into_iter().find(|action| Some(action.name()) == args.action.as_deref())

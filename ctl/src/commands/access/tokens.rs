@@ -1,4 +1,6 @@
-//! `wharf auth token`: the accounts of programs.
+//! `wharf auth token`: the accounts of programs. Each has one secret. The *text* of a token, which the
+//! program gets, contains the cluster's URL, the account's id and that secret. The cluster stores only a hash
+//! of the secret.
 
 use super::{
     invitations::{create_account, find_url, store_with_secret, time_after},
@@ -29,6 +31,7 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
             let account =
                 Account { expires: expires.0.map(time_after), ..create_account(AccountKind::Token, roles) };
             let end = describe_end(&account);
+            // The account expires, so its secret needs no expiry of its own.
             let token =
                 store_with_secret(client, AccessRecord { name, ..AccessRecord::default() }, account, None)
                     .await?;
@@ -43,6 +46,7 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
                     vec![
                         token.roles.join(", "),
                         token.groups.join(", "),
+                        // Locked out: the token has missed a rotation of the cluster's CA.
                         if token.locked_out { "locked out".to_owned() } else { describe_end(token) },
                     ]
                 })
@@ -50,6 +54,7 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
         }
         AccessTokenCommand::Rm { names } => {
             for name in names {
+                // Users are accounts too, and this command must not remove one.
                 find_token(client, &name).await?.ok_or_else(|| describe_missing(&name))?;
                 records::remove(client, AccessKind::Account, &name).await?;
                 print_line(&format!("token {name} removed"))?;
@@ -59,7 +64,8 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
     }
 }
 
-/// Replaces the secret of a token. Its id stays, because containers with Docker's socket refer to it.
+/// Replaces the secret of a token. The account's id stays, because a container that this token has given
+/// Docker's socket has its rights through that id.
 async fn reset_token(client: &Client, name: &str, expires: Option<Expiry>) -> Result<()> {
     let (record, mut account) = find_token(client, name).await?.ok_or_else(|| describe_missing(name))?;
     match expires {

@@ -77,6 +77,8 @@ pub(super) async fn find_user(client: &Client, name: &str) -> Result<(AccessReco
     })
 }
 
+/// Returns the column `STATE` of a user. *Locked out* means that the user has missed a rotation of the
+/// cluster's CA.
 fn describe_state(user: &Account) -> String {
     let is_past = |millis: u64| (UNIX_EPOCH + Duration::from_millis(millis)).elapsed().is_ok();
     // For a user of a provider, `secret` identifies the subject at the provider, and is not a one-time code.

@@ -34,18 +34,20 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
         text.map(parse_time).transpose().map_err(|reason| Failure::usage(format!("{option}: {reason}")))
     };
     let is_table = args.output == AuditFormat::Table;
+    let default_tail = if is_table && args.since.is_none() { Some(DEFAULT_TAIL) } else { None };
     let mut request = ReadAuditRequest {
         since: parse("--since", args.since.as_deref())?,
         until: parse("--until", args.until.as_deref())?,
-        tail: args.tail.or((is_table && args.since.is_none()).then_some(DEFAULT_TAIL)),
+        tail: args.tail.or(default_tail),
         user: args.user.unwrap_or_default(),
         stack: args.stack.unwrap_or_default(),
+        // Number of the last entry that was received.
         after: 0,
         follow: args.follow,
     };
+    let mut layout = None;
     // If the stream breaks, it is opened again at another controller, and resumes after the last received
     // entry.
-    let mut layout = None;
     loop {
         let open = |channel| {
             let request = request.clone();
@@ -56,6 +58,7 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
             match stream.message().await {
                 Ok(Some(message)) => {
                     request.after = message.position;
+                    // A resumed stream must deliver all later entries, not only the last few.
                     request.tail = None;
                     if is_table {
                         print_table(message.entries, &mut layout)?;
@@ -79,13 +82,15 @@ fn print_lines(entries: &[AuditEntry]) -> Result<()> {
     })
 }
 
-/// Prints entries as rows. `layout` is the layout of the rows that were printed before, if there are any.
+/// Prints entries as rows. `layout` has the columns of the rows that were printed before. If it is `None`,
+/// this call prints the headers, even without entries, and sets it.
 fn print_table(entries: Vec<AuditEntry>, layout: &mut Option<Layout>) -> Result<()> {
     if entries.is_empty() && layout.is_some() {
         return Ok(());
     }
     let mut table = Table::new(&HEADERS);
     for AuditEntry { time, user, address, action, stack, object, result, count, detail, .. } in entries {
+        // Drops the fraction of a second: `2026-01-31T12:00:00.123Z` becomes `2026-01-31T12:00:00Z`.
         let time = time.split_once('.').map_or_else(|| time.clone(), |(seconds, _)| format!("{seconds}Z"));
         let result = if count > 1 { format!("{result} ({count} times)") } else { result };
         let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };

@@ -2,7 +2,8 @@
 //! up its state on a schedule.
 //!
 //! The user has a single password. This client derives the repository's key from it, and sends only the key
-//! to the cluster. The restic password of each section, such as one volume, is derived from that key.
+//! to the cluster. The repository has a *section* for the state and one for each volume. Each section has its
+//! own restic password, which is derived from that key.
 
 pub(super) mod download;
 
@@ -31,6 +32,7 @@ const MIN_PASSWORD_CHARS: usize = 16;
 const SALT: &[u8] = b"wharf cluster repository";
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
+const LANES: u32 = 1;
 
 /// Runs an action of `wharf backup` that uses no backup file.
 pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Backup) -> Result<()> {
@@ -66,6 +68,8 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
     Ok(())
 }
 
+/// Has the cluster run an operation on its repository, and shows the progress until it ends. Returns the
+/// backups that the operation has created or listed.
 async fn run_job(client: &Client, what: What) -> Result<Vec<SavedCopy>> {
     let request = BackupJobRequest { request_id: request_id(), what: Some(what) };
     let call = |mut api: Api, request| async move { api.run_backup_job(request).await };
@@ -92,7 +96,7 @@ fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> 
 fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
     let path = path.ok_or_else(|| Failure::usage("the repository needs --password-file"))?;
     let text = fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
-    // The same password must work after another editor has saved it.
+    // Editors may add a byte order mark or a line feed, which must not change the key.
     let password = text.trim_start_matches('\u{feff}').trim();
     if password.chars().count() < MIN_PASSWORD_CHARS {
         return Err(Failure::usage(format!(
@@ -101,7 +105,7 @@ fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
         )));
     }
     let mut key = [0; 32];
-    let derived = Params::new(MEMORY_KIB, PASSES, 1, Some(key.len())).and_then(|params| {
+    let derived = Params::new(MEMORY_KIB, PASSES, LANES, Some(key.len())).and_then(|params| {
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
             password.as_bytes(),
             SALT,

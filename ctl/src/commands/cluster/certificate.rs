@@ -1,5 +1,9 @@
-//! `wharf certificate`: manages certificates for host names, revokes the certificates of members, and rotates
-//! their authority.
+//! `wharf certificate`, which manages two kinds of certificates:
+//!
+//! * *Site certificates* are those with which the proxies serve host names by HTTPS.
+//! * The certificates of members (controllers, nodes, admins and others) come from the cluster's CA. They can
+//!   be revoked, and the CA can be *rotated*: both CAs are trusted until the rotation is finished. A member
+//!   that has no certificate of the new CA by then is *locked out*.
 
 use crate::{
     cli::{CertificateCommand, Format, RevocableRole},
@@ -22,7 +26,11 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
     match command {
         CertificateCommand::Add { name, cert, key } => {
             let chain = read_text(&cert)?;
-            let key = key.as_deref().map_or_else(|| Ok(chain.clone()), read_text)?;
+            let key = match &key {
+                Some(file) => read_text(file)?,
+                // The key is in the same file as the certificates.
+                None => chain.clone(),
+            };
             let request = AddSiteCertificateRequest {
                 request_id: request_id(),
                 name: name.unwrap_or_default(),
@@ -85,7 +93,7 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
             )
         }
         CertificateCommand::FinishRotation { force, yes: _ } => {
-            // This context must not be locked out.
+            // This client first gets a certificate of the new CA, so that it does not lock itself out.
             client.renew_certificate().await?;
             let request = FinishRotationRequest { request_id: request_id(), force };
             client.call_certificates(async |mut api| api.finish_rotation(request.clone()).await).await?;
@@ -115,11 +123,14 @@ fn print_certificates(client: &Client, certificates: &Certificates, format: Form
     let mut table = Table::new(&["ROLE", "NAME", "STATE", "AGE", "LAST USED", "FROM"]);
     for identity in identities {
         let CertificateIdentity { role, name, address, .. } = identity;
-        let state = match (identity.revoked, identity.needs_new_authority) {
-            (Some(_), _) => "revoked",
-            _ if identity.locked_out => "locked out",
-            (None, true) => "old",
-            (None, false) => "valid",
+        let state = if identity.revoked.is_some() {
+            "revoked"
+        } else if identity.locked_out {
+            "locked out"
+        } else if identity.needs_new_authority {
+            "old"
+        } else {
+            "valid"
         };
         let name =
             if role == own.role.as_str() && *name == own.id { format!("{name} (you)") } else { name.clone() };

@@ -1,4 +1,5 @@
-//! `wharf context`: manages the clusters that this user can connect to.
+//! `wharf context`: manages the clusters that this user can connect to. A *context* is a local file with the
+//! addresses of one cluster and the user's credentials for it.
 
 mod docker;
 
@@ -23,6 +24,8 @@ pub(crate) async fn run<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     command: ContextCommand,
 ) -> Result<()> {
+    // A login through environment variables replaces the current context. It has no file, so it comes from
+    // the client.
     if let ContextCommand::Docker { name: None, docker_name, host } = &command
         && EnvironmentLogin::is_requested()
     {
@@ -32,6 +35,7 @@ pub(crate) async fn run<'a>(
     match command {
         ContextCommand::Ls { output } => list(&contexts, output),
         ContextCommand::Use { name } => {
+            // Fails if the context does not exist.
             contexts.load(&name)?;
             Ok(contexts.update_settings(|settings| settings.current = Some(name))?)
         }
@@ -49,7 +53,9 @@ pub(crate) async fn run<'a>(
                 contexts.save(&changed)?;
             }
             if let Some(registry) = registry {
-                contexts.update_settings(|settings| drop(settings.registries.insert(name, registry)))?;
+                contexts.update_settings(|settings| {
+                    settings.registries.insert(name, registry);
+                })?;
             }
             Ok(())
         }
@@ -59,6 +65,7 @@ pub(crate) async fn run<'a>(
             docker::create(&context, docker_name, host).await
         }
         ContextCommand::Rm { name, yes } => {
+            // Fails before the question if the context does not exist.
             contexts.load(&name)?;
             confirm(&format!("Remove context {name} and its private key?"), yes).await?;
             Ok(contexts.remove(&name)?)
@@ -77,7 +84,8 @@ fn add(
     if let Some(name) = name {
         added.name = name;
     }
-    // The authority does not identify a cluster, because it can be rotated.
+    // Compares the cluster ids in the certificates. The CA does not identify a cluster, because it can be
+    // rotated.
     let find_cluster = |context: &ClientContext| {
         context.credentials().ok().map(|credentials| credentials.identity().cluster.clone())
     };

@@ -46,12 +46,16 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
     }
 }
 
+/// Sets the cluster's time back. That time never decreases by itself, so it stays ahead after the
+/// controllers' clocks were wrong. The request contains this machine's clock, with which the cluster compares
+/// theirs.
 async fn reset_time(client: &Client) -> Result<()> {
     let request = ResetTimeRequest { request_id: request_id(), clock: now_millis() };
     let explain = |status| explain_unknown_call(status, "cannot set its time back");
     let reply = client
         .write(request, async |mut api, request| api.reset_time(request).await.map_err(explain))
         .await?;
+    // `lead` is the number of milliseconds by which the cluster's time was ahead.
     match Duration::from_secs(reply.lead / 1000) {
         Duration::ZERO => print_line("the cluster's time is not ahead of the controllers' clocks"),
         lead => {

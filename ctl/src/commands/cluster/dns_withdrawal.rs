@@ -1,4 +1,7 @@
 //! Part of `wharf node drain`: waits until DNS sends no more visitors to the node.
+//!
+//! A cluster can maintain public A and AAAA records that lead its host names to the nodes. It removes the
+//! addresses of a drained node from them by itself. This module only watches that.
 
 use super::proxy::fetch_proxy;
 use crate::{client::Client, failure::Result};
@@ -17,9 +20,11 @@ pub(super) struct Withdrawal<'a> {
 }
 
 impl<'a> Withdrawal<'a> {
-    /// Returns `None` if no record has an address of the node. Call it before the drain.
+    /// Notes the TTL of the records that lead to the node. Call it before the drain, which removes them.
+    /// Returns `None` if there are none.
     pub(super) async fn expect(client: &'a Client, node: &'a str) -> Option<Withdrawal<'a>> {
-        // The drain reports a missing connection itself.
+        // An error is ignored, because the request for the drain follows, and reports a missing connection
+        // itself.
         let records = list_records(client, node).await.ok()?;
         let seconds = records.iter().map(|records| records.ttl_seconds).max()?;
         Some(Withdrawal { client, node, ttl: Duration::from_secs(seconds) })
@@ -30,9 +35,12 @@ impl<'a> Withdrawal<'a> {
         let Withdrawal { client, node, ttl } = self;
         let started = Instant::now();
         loop {
-            let left = list_records(client, node).await?;
-            let Some(DnsRecords { host, note, .. }) = left.first() else { break };
-            if left.iter().all(|records| !records.note.is_empty()) || started.elapsed() >= timeout {
+            let remaining = list_records(client, node).await?;
+            let Some(DnsRecords { host, note, .. }) = remaining.first() else { break };
+            // A note is the reason why the cluster cannot update a record, so waiting for that record is
+            // useless.
+            let are_all_stuck = remaining.iter().all(|records| !records.note.is_empty());
+            if are_all_stuck || started.elapsed() >= timeout {
                 let reason = if note.is_empty() { "its records have not changed in time" } else { note };
                 eprintln!("warning: {host} still leads to {node}: {reason}; see: wharf proxy show");
                 return Ok(());
@@ -51,7 +59,8 @@ async fn list_records(client: &Client, node: &str) -> Result<Vec<DnsRecords>> {
     let (own, others): (Vec<_>, Vec<_>) =
         proxy.nodes.into_iter().partition(|found| found.name == node || found.id == node);
     let mut addresses: Vec<String> = own.into_iter().flat_map(|found| found.public_addresses).collect();
-    // Nodes behind one NAT gateway share its address, which stays.
+    // Nodes behind one NAT gateway share its address. It stays in the records for the others, so it does not
+    // count.
     addresses.retain(|address| !others.iter().any(|other| other.public_addresses.contains(address)));
     let mut records = proxy.dns_records;
     records.retain(|records| records.addresses.iter().any(|address| addresses.contains(address)));

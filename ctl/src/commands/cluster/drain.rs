@@ -18,13 +18,15 @@ use wharf_proto::v1::{
 pub(crate) struct Drain<'a> {
     pub(crate) client: &'a Client,
     pub(crate) node: &'a str,
+    /// `--live`: first move running tasks with their memory.
     pub(crate) live: bool,
+    /// `--volumes`: first move the volumes that services use.
     pub(crate) volumes: bool,
 }
 
 impl Drain<'_> {
     /// Returns whether the drain first moves tasks or volumes, and is refused if it would strand a task.
-    pub(crate) fn is_careful(&self) -> bool {
+    pub(crate) fn moves_first(&self) -> bool {
         self.live || self.volumes
     }
 
@@ -39,20 +41,24 @@ impl Drain<'_> {
         moves.chain(tasks).try_for_each(|line| print_line(&sanitize(&line)))
     }
 
-    /// Prints the plan, and makes its moves.
+    /// Prints the plan, makes its moves, and checks that the drain would strand no task. The caller then
+    /// drains the node.
     ///
     /// # Errors
-    /// If the node must not be drained afterwards.
+    /// If a request or the move of a volume fails, or a task would be stranded. The node must not be drained
+    /// then.
     pub(crate) async fn prepare(&self) -> Result<()> {
         self.print_plan().await?;
         if self.live {
             moves::move_all_from(self.client, self.node).await?;
         }
-        // Each step is planned again, because any move before it may have failed.
         if self.volumes {
             self.move_volumes().await?;
         }
-        let tasks = self.request_plan(false).await?.tasks;
+        // Some moves may have failed, so the plan is requested again. It must assume no further moves of
+        // volumes, because none will follow.
+        let may_move_volumes = false;
+        let tasks = self.request_plan(may_move_volumes).await?.tasks;
         let stranded = tasks.iter().filter_map(|task| match &task.fate {
             Some(Fate::Stranded(reason)) => Some(format!("\n  {}: {}", task.name, sanitize(reason))),
             _ => None,
@@ -73,16 +79,23 @@ impl Drain<'_> {
         )))
     }
 
-    /// Moves the volumes that services use, and that fit on another node.
+    /// Moves the volumes that services use, and that fit on another node. It requests a new plan, because
+    /// earlier moves may have changed what fits where.
     pub(crate) async fn move_volumes(&self) -> Result<()> {
-        for planned in self.request_plan(true).await?.moves.iter().filter(|planned| !planned.to.is_empty()) {
-            move_together(self.client, &planned.volumes, self.node, &planned.to).await.map_err(
-                |failure| Failure::failed(format!("{} is not drained: {}", self.node, failure.message)),
-            )?;
+        let may_move_volumes = true;
+        let plan = self.request_plan(may_move_volumes).await?;
+        // `to` is empty if no node can take the volumes.
+        for planned in plan.moves.iter().filter(|planned| !planned.to.is_empty()) {
+            let moved = move_together(self.client, &planned.volumes, self.node, &planned.to).await;
+            moved.map_err(|failure| {
+                Failure::failed(format!("{} is not drained: {}", self.node, failure.message))
+            })?;
         }
         Ok(())
     }
 
+    /// Asks the cluster what a drain would do now. With `volumes`, the plan also chooses new nodes for the
+    /// volumes.
     pub(crate) async fn request_plan(&self, volumes: bool) -> Result<PlanDrainResponse> {
         let explain = |status| explain_unknown_call(status, "cannot plan a drain");
         let request = &PlanDrainRequest { node: self.node.to_owned(), volumes };
@@ -100,13 +113,15 @@ impl Drain<'_> {
         }
     }
 
+    /// Says what the drain does to a task. A task is *asleep* if its service has been stopped for being idle,
+    /// and will start on demand.
     fn describe_task(&self, task: &DrainedTask) -> String {
         let fate = match &task.fate {
             Some(Fate::RestartsOn(node)) if task.asleep => format!("is asleep, and will wake on {node}"),
             Some(Fate::Stranded(reason)) if task.asleep => format!("is asleep, and could not wake: {reason}"),
             Some(Fate::RestartsOn(node)) => format!("restarts on {node}"),
             Some(Fate::Stays(_)) => format!("stays on {}", self.node),
-            Some(Fate::Stranded(reason)) if self.is_careful() => {
+            Some(Fate::Stranded(reason)) if self.moves_first() => {
                 format!("keeps running on {}: {reason}", self.node)
             }
             Some(Fate::Stranded(reason)) => format!("stops and stays down: {reason}"),

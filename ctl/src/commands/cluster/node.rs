@@ -71,29 +71,39 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         }
         NodeCommand::Rm { node, force, yes } => {
             report_volumes(client, &node).await?;
-            let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
-            if is_last_trusted(&nodes, &node) {
-                eprintln!(
-                    "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: \
-                     wharf node label NODE {TRUST_LABEL}=true"
-                );
-            }
+            warn_if_last_trusted(client, &node).await?;
             confirm(&format!("Remove node {node}?"), yes).await?;
             remove(client, &node, force).await
         }
     }
 }
 
+async fn warn_if_last_trusted(client: &Client, node: &str) -> Result<()> {
+    let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
+    if is_last_trusted(&nodes, node) {
+        eprintln!(
+            "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: \
+             wharf node label NODE {TRUST_LABEL}=true"
+        );
+    }
+    Ok(())
+}
+
 /// Drains a node. Unless `detach` is set, waits until it has left the DNS records and has no tasks.
 async fn drain_node(drain: &Drain<'_>, detach: bool, wait_timeout: Duration) -> Result<()> {
     let Drain { client, node, .. } = *drain;
-    if drain.is_careful() {
+    // `--live` and `--volumes` first move what they can, and refuse the drain if a task could run nowhere
+    // else.
+    if drain.moves_first() {
         drain.prepare().await?;
     }
     report_jobs(client, node).await;
+    // The public DNS records that lead to the node must be read now, because the drain removes them.
     let withdrawal = Withdrawal::expect(client, node).await;
     let stranded = set_availability(client, node, "drained").await?;
-    stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
+    for service in &stranded {
+        print_line(&describe_impact(service))?;
+    }
     if detach {
         return print_line(&format!("draining {node}; to follow it: wharf get tasks --node {node} -w"));
     }
@@ -125,22 +135,12 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     // The data of a CSI volume is not on its node.
     for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
     {
-        // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under
-        // its name.
-        let mut locations = volume.homes.iter().chain(&volume.copies);
-        // `node` is a name or an ID. A location is "gone" if its node has left the cluster.
-        let is_elsewhere = locations
-            .any(|location| location.node != node && location.node_id != node && location.state != "gone");
-        let standby = volume.standby.as_ref().filter(|standby| {
-            let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "taking over");
-            has_copy && standby.node != node && standby.node_id != node
-        });
-        if let Some(standby) = standby {
+        if let Some(standby) = find_other_standby(&volume, node) {
             eprintln!(
-                "volume {} has a copy on its standby {}; wharf status shows its failover",
-                volume.name, standby.node
+                "volume {} has a copy on its standby {standby}; wharf status shows its failover",
+                volume.name
             );
-        } else if is_elsewhere {
+        } else if has_data_elsewhere(&volume, node) {
             other_copies.push(volume.name);
         } else {
             only_copies.push(volume);
@@ -157,7 +157,7 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
             other_copies.join(", ")
         );
     }
-    if !(only_copies.is_empty() && other_copies.is_empty()) {
+    if !only_copies.is_empty() || !other_copies.is_empty() {
         eprintln!(
             "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
         );
@@ -166,7 +166,26 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Says how to keep the data of volumes whose only node will be removed. A move needs that node.
+/// Returns the name of a volume's standby, the node to which it is continuously replicated, if that has a
+/// usable copy and is not `node`. `node` is a name or an ID.
+fn find_other_standby<'a>(volume: &'a Volume, node: &str) -> Option<&'a str> {
+    let standby = volume.standby.as_ref()?;
+    let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "taking over");
+    let is_other = standby.node != node && standby.node_id != node;
+    (has_copy && is_other).then_some(standby.node.as_str())
+}
+
+/// Returns whether a node of the cluster other than `node` has data of a volume. `node` is a name or an ID.
+fn has_data_elsewhere(volume: &Volume, node: &str) -> bool {
+    // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under its
+    // name.
+    let mut locations = volume.homes.iter().chain(&volume.copies);
+    // A location is "gone" if its node has left the cluster.
+    locations.any(|location| location.node != node && location.node_id != node && location.state != "gone")
+}
+
+/// Says how to keep the data of volumes whose only node will be removed. While that node is ready, they can
+/// be moved. Otherwise only their backups help.
 fn advise_on_only_copies(volumes: &[Volume]) -> String {
     let mut locations = volumes.iter().flat_map(|volume| volume.homes.iter().chain(&volume.copies));
     if locations.any(|location| location.state() == Some(NodeState::Ready)) {
@@ -184,9 +203,12 @@ fn advise_on_only_copies(volumes: &[Volume]) -> String {
 
 /// Names the tasks of jobs on a node that is being drained, because their work is interrupted.
 async fn report_jobs(client: &Client, node: &str) {
-    // The drain reports a missing node or connection itself.
+    // Errors are ignored, because the request for the drain follows, and reports a missing node or connection
+    // itself.
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let tasks: Vec<Task> = client.list(&request).await.unwrap_or_default();
+    // The stack `RUN_STACK` has the one-off containers of `wharf run` and `docker run`, which are not
+    // reported here.
     let running = || tasks.iter().filter(|task| task.is_starting_or_running() && task.stack != RUN_STACK);
     if running().next().is_none() {
         return;
@@ -201,7 +223,7 @@ async fn report_jobs(client: &Client, node: &str) {
 /// Lists the directories with the data of bind mounts on a node that will be removed.
 async fn report_directories(client: &Client, node: &str) {
     let request = GetRequest { names: vec![node.to_owned()], ..list_request(Kind::Node) };
-    // If there is no such node, its removal reports that.
+    // An error is ignored, because the removal follows, and reports an unknown node itself.
     let found = client.get(&request).await.unwrap_or_default();
     let directories = into_nodes(found).into_iter().flat_map(|node| node.directories);
     let directories: Vec<String> =
@@ -259,6 +281,7 @@ async fn set_labels(client: &Client, node: &str, labels: &[String]) -> Result<()
     print_line(&format!("node {node} labelled"))
 }
 
+/// Parses arguments of the forms `KEY=VALUE` and `KEY-`. Returns the labels to set, and the keys to remove.
 fn parse_labels(labels: &[String]) -> Result<(BTreeMap<String, String>, Vec<String>)> {
     let mut set = BTreeMap::new();
     let mut remove = Vec::new();
@@ -280,9 +303,10 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let mut updates = pin!(Watch::new(client, request).updates());
     let mut tasks = DrainedTasks::default();
+    // The watch first sends the existing tasks, and then `Update::Listed`. Until then, `tasks` is incomplete.
     let mut is_listed = false;
-    let mut reported = None;
-    let drained = timeout(wait_timeout, async {
+    let mut reported_count = None;
+    let wait = timeout(wait_timeout, async {
         while let Some(update) = updates.next().await {
             match update? {
                 Update::Listed => is_listed = true,
@@ -295,17 +319,17 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
             if is_listed && tasks.leaving.is_empty() {
                 return Ok(());
             }
-            if is_listed && reported != Some(tasks.leaving.len()) {
-                reported = Some(tasks.leaving.len());
+            if is_listed && reported_count != Some(tasks.leaving.len()) {
+                reported_count = Some(tasks.leaving.len());
                 eprintln!("draining {node}: {} left", count_tasks(tasks.leaving.len()));
             }
         }
         Ok(())
     });
-    drained.await.unwrap_or_else(|_| {
+    wait.await.unwrap_or_else(|_timed_out| {
         let left = match tasks.leaving.len() {
             1 => "1 task is".to_owned(),
-            tasks => format!("{tasks} tasks are"),
+            count => format!("{count} tasks are"),
         };
         Err(Failure::failed(format!(
             "{left} still on {node}; to list them, use: wharf get tasks --node {node}"

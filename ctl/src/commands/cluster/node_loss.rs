@@ -37,6 +37,8 @@ fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
     }
     let mut table = Table::new(&["TASK", "NODE", "NEW NODE", "REASON"]);
     for task in &plan.tasks {
+        // A task without a new node is either stranded, which means that no node can take it, or needs no
+        // replacement.
         let new_node = match &*task.new_node {
             "" if task.stranded => "no place",
             "" => "not needed",
@@ -62,7 +64,9 @@ fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
 /// # Errors
 /// If the cluster rejects the request.
 pub(super) async fn set_check(client: &Client, switch: Option<Switch>) -> Result<()> {
-    let settings = set_balance(client, None, switch.map(|switch| switch == Switch::On)).await?;
+    // The cluster stores this with the settings of rebalancing. `None` leaves a setting as it is.
+    let checks_node_loss = switch.map(|switch| switch == Switch::On);
+    let settings = set_balance(client, None, checks_node_loss).await?;
     print_line(if settings.checks_node_loss {
         "the check is on: wharf status lists each node whose tasks would find no other place"
     } else {

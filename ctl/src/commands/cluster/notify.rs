@@ -54,6 +54,7 @@ pub(crate) async fn run(client: &Client, command: NotifyCommand) -> Result<()> {
             print_line(&format!("silenced for {}", humantime::format_duration(duration)))
         }
         NotifyCommand::Unsilence(problems) => {
+            // A silence with the duration 0 ends the existing one.
             set_silence(client, problems, 0).await?;
             print_line("the silence has ended")
         }
@@ -117,7 +118,8 @@ async fn add(client: &Client, args: AddTarget) -> Result<()> {
 
 async fn set_silence(client: &Client, problems: SilencedProblems, duration: u64) -> Result<()> {
     let SilencedProblems { problem, stack, node, all } = problems;
-    // An empty variable of a script must not silence everything.
+    // In the request, an empty name matches everything. So an unset variable in a script, as in `--node
+    // "$NODE"`, would silence all problems.
     if !all && [&problem, &stack, &node].into_iter().flatten().any(String::is_empty) {
         return Err(Failure::usage("a name is empty; for all problems, use --all"));
     }
@@ -127,6 +129,7 @@ async fn set_silence(client: &Client, problems: SilencedProblems, duration: u64)
 }
 
 fn describe_target(target: &Target) -> Vec<String> {
+    // A target with an interval gets no notifications, only a heartbeat call.
     let mut gets = match (target.interval, target.critical_only) {
         (0, true) => "critical problems".to_owned(),
         (0, false) => "problems".to_owned(),

@@ -1,4 +1,5 @@
-//! `wharf proxy`: the settings and the access log of the proxies.
+//! `wharf proxy`: the settings and the access log of the proxies. These are the HTTP reverse proxies on the
+//! nodes, which route requests to services by host name.
 
 use crate::{
     cli::{AuditFormat, Format, ProxyCommand, ProxySettings},
@@ -46,6 +47,7 @@ async fn show(client: &Client, format: Format) -> Result<()> {
         }
         Format::Table | Format::Wide => {}
     }
+    // The floating address is an IP address that one healthy node holds at a time.
     let floating = proxy.settings.get("floating-address").cloned().unwrap_or_default();
     if !floating.is_empty() && !proxy.nodes.iter().any(|node| node.has_floating_address) {
         eprintln!(
@@ -98,6 +100,8 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
     } else {
         Some(super::traefik_file::read_files(&args.traefik_file)?)
     };
+    // The request contains only the options that were given. For an option that names a file, it contains the
+    // content.
     let settings = [
         ("http-port", args.http_port.map(|port| port.to_string())),
         ("https-port", args.https_port.map(|port| port.to_string())),
@@ -127,26 +131,33 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
     ];
     let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let request = SetProxyRequest { request_id: request_id(), settings };
-    // Changing the ACME server makes the cluster drop the settings of the former one. Compare to warn about
-    // that.
-    let before = if request.settings.contains_key("acme") { Some(fetch_proxy(client).await?) } else { None };
+    let changes_acme_server = request.settings.contains_key("acme");
+    let before = if changes_acme_server { Some(fetch_proxy(client).await?) } else { None };
     client.call_proxy(async |mut api| api.set_proxy(request.clone()).await).await?;
     if let Some(before) = before {
-        let after = fetch_proxy(client).await?;
-        for name in
-            ["acme-ca-file", "eab-kid"].into_iter().filter(|name| !request.settings.contains_key(*name))
-        {
-            if before.settings.get(name) != after.settings.get(name) {
-                eprintln!(
-                    "--{name} belonged to the former authority, and was removed; give it again if the new one needs it"
-                );
-            }
-        }
+        warn_about_dropped_settings(&request, &before, &fetch_proxy(client).await?);
     }
     print_line("settings changed; to see them: wharf proxy show")
 }
 
-/// Prints the last `count` requests of all nodes, by the time of their start.
+/// Warns about settings that have changed although the request did not name them. When the ACME server
+/// changes, the cluster drops the settings that belonged to the former one.
+fn warn_about_dropped_settings(
+    request: &SetProxyRequest,
+    before: &ProxyDescription,
+    after: &ProxyDescription,
+) {
+    for name in ["acme-ca-file", "eab-kid"] {
+        if !request.settings.contains_key(name) && before.settings.get(name) != after.settings.get(name) {
+            eprintln!(
+                "--{name} belonged to the former authority, and was removed; give it again if the new one needs it"
+            );
+        }
+    }
+}
+
+/// Prints the last `count` requests of all nodes, by the time of their start. Each node sends lines of JSON,
+/// whose fields are named as in Traefik's access log. `Duration` is in nanoseconds.
 fn print_log(log: &ProxyLog, count: usize, format: AuditFormat) -> Result<()> {
     let mut entries = Vec::new();
     for (node, lines) in &log.nodes {

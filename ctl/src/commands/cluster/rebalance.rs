@@ -17,6 +17,7 @@ use wharf_proto::v1::{
     RebalancedService, SetBalanceRequest, Task, rebalance_progress::Stage,
 };
 
+/// Time for which a node must have been ready before automatic rebalancing moves tasks to it or from it.
 const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -61,6 +62,7 @@ pub(super) fn count_tasks(count: usize) -> String {
     if count == 1 { "1 task".to_owned() } else { format!("{count} tasks") }
 }
 
+/// Returns the full names of the given stacks and services. An empty list stands for all.
 async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>> {
     if given.is_empty() {
         return Ok(Vec::new());
@@ -119,7 +121,9 @@ async fn move_with_memory(client: &Client, moves: &[RebalanceMove]) -> Result<us
     let mut moved = 0;
     for step in moves {
         let task = Task { id: step.task_id.clone(), name: step.name.clone(), ..Task::default() };
-        match request_move(client, &task, &step.to, false).await? {
+        // The inner error is the reason why this task has not moved. The other moves are still tried.
+        let restart = false;
+        match request_move(client, &task, &step.to, restart).await? {
             Ok(()) => {
                 moved += 1;
                 print_line(&format!("task {} is now on {}", step.name, step.to))?;
@@ -141,26 +145,38 @@ fn describe_plan(plan: &RebalancePlan) -> String {
             moves.add_row(vec![step.name.clone(), step.from.clone(), step.to.clone(), reason.to_owned()]);
         }
         let mut services = Table::new(&["SERVICE", "NODES", "MOST ON ONE"]);
-        plan.services.iter().for_each(|service| services.add_row(describe_service(service)));
+        for service in &plan.services {
+            services.add_row(describe_service(service));
+        }
         let mut nodes = Table::new(&["NODE", "TASKS", "MEMORY"]);
-        plan.nodes.iter().for_each(|node| nodes.add_row(describe_node(node)));
+        for node in &plan.nodes {
+            nodes.add_row(describe_node(node));
+        }
         parts.extend([moves, services, nodes].map(|table| table.render().trim_end().to_owned()));
     }
-    let interrupted = plan.services.iter().filter(|service| service.interrupted);
-    let mut notes: Vec<String> =
-        interrupted.map(|service| format!("{} is down while its only task moves", service.name)).collect();
-    notes.extend(
-        plan.staying.iter().map(|(service, reason)| format!("{service} stays: {}", sanitize(reason))),
-    );
-    let short = plan.nodes.iter().filter(|node| node.stays_short);
-    notes.extend(short.map(|node| format!("node {} stays short of memory", node.name)));
-    if plan.incomplete {
-        notes.push("the plan is full; another one may find more moves".to_owned());
-    }
+    let notes = list_notes(plan);
     if !notes.is_empty() {
         parts.push(notes.join("\n"));
     }
     parts.join("\n\n")
+}
+
+/// Returns the drawbacks and limits of a plan.
+fn list_notes(plan: &RebalancePlan) -> Vec<String> {
+    let mut notes = Vec::new();
+    for service in plan.services.iter().filter(|service| service.interrupted) {
+        notes.push(format!("{} is down while its only task moves", service.name));
+    }
+    for (service, reason) in &plan.staying {
+        notes.push(format!("{service} stays: {}", sanitize(reason)));
+    }
+    for node in plan.nodes.iter().filter(|node| node.stays_short) {
+        notes.push(format!("node {} stays short of memory", node.name));
+    }
+    if plan.incomplete {
+        notes.push("the plan is full; another one may find more moves".to_owned());
+    }
+    notes
 }
 
 fn describe_change(before: u64, after: u64, unit: &str) -> String {
@@ -184,11 +200,13 @@ fn describe_node(node: &RebalancedNode) -> Vec<String> {
     ]
 }
 
+/// Turns automatic rebalancing on or off, and prints the setting. Without `switch`, only prints it.
 async fn set_automatic(client: &Client, switch: Option<Switch>, stable_time: Option<Duration>) -> Result<()> {
     if stable_time.is_some() && switch != Some(Switch::On) {
         return Err(Failure::usage("--stable-for needs --auto on"));
     }
-    // The leader checks the limits. 0 would mean off.
+    // In the request, a stable time of 0 turns rebalancing off. So `--stable-for 0s` is sent as 1 ms, and the
+    // leader checks whether the time is within its limits.
     let millis =
         u64::try_from(stable_time.unwrap_or(DEFAULT_STABLE_TIME).as_millis()).unwrap_or(u64::MAX).max(1);
     let stable_millis = switch.map(|switch| if switch == Switch::On { millis } else { 0 });
@@ -201,7 +219,7 @@ async fn set_automatic(client: &Client, switch: Option<Switch>, stable_time: Opt
     })
 }
 
-/// Changes the given settings, and returns all.
+/// Changes the settings that are `Some`, and returns all settings.
 pub(super) async fn set_balance(
     client: &Client,
     stable_millis: Option<u64>,

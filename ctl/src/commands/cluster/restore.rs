@@ -58,12 +58,14 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
     confirm(&format!("Replace the new cluster of context {} by {description}?", client.context), args.yes)
         .await?;
 
+    // The restored cluster has the CA from the backup, so the current certificate will stop working. The
+    // upload therefore includes a signing request for a new key, and the response has its certificate.
     let key = KeyAndRequest::generate().map_err(|error| Failure::failed(format_error(&error)))?;
     let begin = RestoreBegin { csr_pem: key.csr_pem.clone(), size };
     let send = |api| upload(api, begin.clone(), file.clone(), size);
-    let joined = client.write_without_retry(timeout.unwrap_or(UPLOAD_TIMEOUT), send).await?;
+    let response = client.write_without_retry(timeout.unwrap_or(UPLOAD_TIMEOUT), send).await?;
     let credentials =
-        Credentials::from_pem(&joined.ca_pem, &joined.cert_pem, &key.key_pem).map_err(|error| {
+        Credentials::from_pem(&response.ca_pem, &response.cert_pem, &key.key_pem).map_err(|error| {
             Failure::failed(format!(
                 "the restored cluster sent an invalid certificate: {}",
                 format_error(&error)
@@ -119,7 +121,8 @@ async fn upload(
     let progress = Arc::new(TransferProgress::new("restore", Some(size)));
     let reader = tokio::task::spawn_blocking(move || send_file(&file, begin, &sender, &progress));
     let response = api.restore(Request::new(ReceiverStream::new(stream))).await;
-    // If the backup cannot be read, this is the cause of the controller's error about an incomplete upload.
+    // If reading has failed, the controller only reports an incomplete upload. So the error of reading takes
+    // precedence.
     match reader.await {
         Ok(Err(error)) => Err(Status::failed_precondition(format!("cannot read the backup: {error}"))),
         _ => response,
@@ -134,6 +137,7 @@ fn send_file(
 ) -> std::io::Result<()> {
     let message = |part| RestoreRequest { part: Some(part) };
     file.rewind()?;
+    // The first message is `begin`. Each iteration sends one message, and reads the data for the next.
     let mut next = message(Part::Begin(begin));
     // Sending fails if the controller has ended the request, whose response has the reason.
     while sender.blocking_send(next).is_ok() {

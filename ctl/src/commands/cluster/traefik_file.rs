@@ -36,10 +36,12 @@ const OTHER_SECTIONS: [(&str, &str); 6] = [
 /// stands for no file.
 ///
 /// # Errors
-/// If a file cannot be read, or two define the same name.
+/// If a file cannot be read or parsed, two files define the same name, or a path has no section that Wharf
+/// reads.
 pub(super) fn read_files(paths: &[String]) -> Result<String> {
     let mut all = Labels::new();
-    let mut places = BTreeMap::new();
+    // File that defines each name, such as `http.middlewares.secure`.
+    let mut defining_files = BTreeMap::new();
     for path in paths.iter().filter(|path| !path.is_empty()) {
         let mut files = Vec::new();
         list_files(Path::new(path), &mut files)?;
@@ -47,9 +49,9 @@ pub(super) fn read_files(paths: &[String]) -> Result<String> {
         for file in files {
             let fail = |cause: anyhow::Error| Failure::usage(format!("{}: {cause:#}", file.display()));
             let settings = read_file(&file, &read_text(&file)?).map_err(fail)?;
-            let names: BTreeSet<_> = settings.keys().filter_map(|key| name_definition(key)).collect();
+            let names: BTreeSet<_> = settings.keys().filter_map(|key| find_definition_name(key)).collect();
             for name in names {
-                if let Some(other) = places.insert(name.clone(), file.clone()) {
+                if let Some(other) = defining_files.insert(name.clone(), file.clone()) {
                     return Err(fail(anyhow!("{name} is also in {}; remove one", other.display())));
                 }
             }
@@ -86,36 +88,37 @@ fn list_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     entries.iter().filter(is_wanted).try_for_each(|entry| list_files(entry, files))
 }
 
+/// Parses one file, and returns the flattened settings that Wharf reads. Warns about sections that have no
+/// effect.
 fn read_file(path: &Path, text: &str) -> anyhow::Result<Labels> {
     let text = fill_variables(text)?;
     let tree: Value = if path.extension().is_some_and(|end| end == "toml") {
         toml::from_str(&text)?
     } else {
-        // The value `off` of a header is a text.
+        // Only `true` and `false` are booleans, so that a header's value such as `off` stays a text.
         let options = serde_saphyr::options! { strict_booleans: true };
         serde_saphyr::from_str_with_options(&text, options).map_err(|error| anyhow!("{error}"))?
     };
     let mut all = Labels::new();
     flatten(String::new(), tree, &mut all);
     for (section, hint) in OTHER_SECTIONS {
-        if all.keys().any(|key| find_rest(key, section).is_some()) {
+        if all.keys().any(|key| strip_section(key, section).is_some()) {
             eprintln!("warning: {}: {section} has no effect; {hint}", path.display());
         }
     }
     let mut settings = Labels::new();
-    for (key, value) in all.into_iter().filter(|(key, _)| name_definition(key).is_some()) {
-        let name = key.to_ascii_lowercase();
-        if name.ends_with(".basicauth.usersfile") {
-            // `usersFile` becomes the entries `users[file 0]`, `users[file 1]` and so on. These keys cannot
-            // collide with `users[0]` of a list in the same middleware.
+    for (key, value) in all.into_iter().filter(|(key, _)| find_definition_name(key).is_some()) {
+        let lowercase_key = key.to_ascii_lowercase();
+        if lowercase_key.ends_with(".basicauth.usersfile") {
+            // The key `….usersFile` becomes the entries `….users[file 0]`, `….users[file 1]` and so on. These
+            // keys cannot collide with `users[0]` of a list in the same middleware.
+            let users_key = &key[..key.len() - "file".len()];
             for (index, user) in parse_users_file(&read_beside(path, &value)?).enumerate() {
                 let (user, hash) = user.map_err(|cause| anyhow!("{value}: {cause:#}"))?;
-                settings.insert(
-                    format!("{}[file {index}]", &key[..key.len() - "file".len()]),
-                    format!("{user}:{hash}"),
-                );
+                settings.insert(format!("{users_key}[file {index}]"), format!("{user}:{hash}"));
             }
-        } else if name.contains(".clientauth.cafiles") && !value.contains("-----BEGIN") {
+        } else if lowercase_key.contains(".clientauth.cafiles") && !value.contains("-----BEGIN") {
+            // An entry of `caFiles` is either a certificate itself, or as here the path of a file.
             let certificates = keep_certificates(&read_beside(path, &value)?);
             settings.insert(key, certificates);
         } else {
@@ -132,57 +135,74 @@ fn keep_certificates(text: &str) -> String {
     blocks.collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the rest of a key within a section.
-fn find_rest<'a>(key: &'a str, section: &str) -> Option<&'a str> {
+/// Returns the rest of a key that begins with a section, in any case. For the section `tls.options`, the key
+/// `tls.options.strict.minVersion` gives `strict.minVersion`.
+fn strip_section<'a>(key: &'a str, section: &str) -> Option<&'a str> {
     let (start, rest) = key.split_at_checked(section.len())?;
     if start.eq_ignore_ascii_case(section) { rest.strip_prefix(['.', '[']) } else { None }
 }
 
-/// Returns the section and the name of the definition to which a key belongs, if Wharf reads it.
-fn name_definition(key: &str) -> Option<String> {
+/// Returns the definition to which a key belongs: `http.middlewares.Secure.chain` gives
+/// `http.middlewares.secure`. Returns `None` if Wharf does not read the key's section.
+fn find_definition_name(key: &str) -> Option<String> {
     FILE_SECTIONS.iter().find_map(|section| {
-        Some(format!("{section}.{}", find_rest(key, section)?.split('.').next()?.to_ascii_lowercase()))
+        let name = strip_section(key, section)?.split('.').next()?;
+        Some(format!("{section}.{}", name.to_ascii_lowercase()))
     })
 }
 
-/// Reads the file `named`, to which the configuration file `other` refers. That path was meant for Traefik's
-/// container, so a file of the same name in the directory of `other` is tried first.
-fn read_beside(other: &Path, named: &str) -> anyhow::Result<String> {
-    let beside = other.with_file_name(Path::new(named).file_name().unwrap_or_default());
+/// Reads the file `named`, to which the configuration file `config_file` refers. That path was meant for
+/// Traefik's container, so a file of the same name in the directory of `config_file` is tried first.
+fn read_beside(config_file: &Path, named: &str) -> anyhow::Result<String> {
+    let beside = config_file.with_file_name(Path::new(named).file_name().unwrap_or_default());
     std::fs::read_to_string(&beside)
         .or_else(|_| std::fs::read_to_string(named))
         .map_err(|error| anyhow!("cannot read {named}: {error}; copy it to {}", beside.display()))
 }
 
-/// Replaces each `{{ env "NAME" }}`. Traefik's other templates need Go.
+/// Replaces each `{{ env "NAME" }}` outside of comment lines by the value of that environment variable.
+/// Traefik's other templates need Go, so they are an error.
 fn fill_variables(text: &str) -> anyhow::Result<String> {
     let mut filled = String::new();
-    for (mut line, number) in text.split_inclusive('\n').zip(1usize..) {
-        let is_comment = line.trim_start().starts_with('#');
-        while !is_comment && let Some((before, rest)) = line.split_once("{{") {
-            let (action, rest) = rest.split_once("}}").unwrap_or_default();
-            let name = action.trim().strip_prefix("env ").map(|name| name.trim().trim_matches(['"', '`']));
-            let name =
-                name.filter(|name| name.chars().all(|next| next.is_ascii_alphanumeric() || next == '_'));
-            let name = name.with_context(|| {
+    for (line, number) in text.split_inclusive('\n').zip(1usize..) {
+        if line.trim_start().starts_with('#') {
+            filled.push_str(line);
+            continue;
+        }
+        let mut rest = line;
+        while let Some((before, after_opening)) = rest.split_once("{{") {
+            // Without `}}`, the action is empty, and is rejected below.
+            let (action, after_closing) = after_opening.split_once("}}").unwrap_or_default();
+            let name = parse_env_action(action).with_context(|| {
                 format!("line {number}: of Go's templates, only {{{{ env \"NAME\" }}}} is supported")
             })?;
             let value = std::env::var(name).map_err(|_| anyhow!("line {number}: set the variable {name}"))?;
-            filled.extend([before, &value]);
-            line = rest;
+            filled.push_str(before);
+            filled.push_str(&value);
+            rest = after_closing;
         }
-        filled.push_str(line);
+        filled.push_str(rest);
     }
     Ok(filled)
 }
 
+/// Returns `NAME` for the action `env "NAME"` of a Go template, and `None` for any other action.
+fn parse_env_action(action: &str) -> Option<&str> {
+    let name = action.trim().strip_prefix("env ")?.trim().trim_matches(['"', '`']);
+    name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_').then_some(name)
+}
+
+/// Adds a setting for each scalar in `value`, whose own path is `key`. The module comment has an example.
 fn flatten(key: String, value: Value, settings: &mut Labels) {
     let text = match value {
-        // An empty object such as `compress: {}` enables a feature, which labels write as `true`. Below the
-        // level of `http.middlewares.NAME.TYPE`, empty objects are dropped, except for `ipStrategy`.
+        // An empty object enables a feature, as in `http.middlewares.NAME.compress: {}`. Labels write that as
+        // `true`. Deeper than these four levels, it is only an empty group of options, and is dropped. The
+        // exception is `sourceCriterion.ipStrategy: {}`, whose presence selects grouping by the client's
+        // address.
         Value::Object(fields) if fields.is_empty() => {
             let key = key.to_ascii_lowercase();
-            if key.split('.').count() > 4 && !key.ends_with(".sourcecriterion.ipstrategy") {
+            let is_option = key.split('.').count() > 4;
+            if is_option && !key.ends_with(".sourcecriterion.ipstrategy") {
                 return;
             }
             "true".to_owned()

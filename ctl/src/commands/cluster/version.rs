@@ -37,7 +37,7 @@ pub(crate) async fn print_versions<'a>(
 }
 
 async fn read_versions(client: &Client) -> Result<Vec<String>> {
-    // The versions matter most when there is no leader.
+    // The versions matter most when the cluster has no leader, so any controller may answer (`stale`).
     let request = |kind| GetRequest { stale: true, ..list_request(kind) };
     let controllers = into_controllers(client.get(&request(Kind::Controller)).await?);
     let nodes = into_nodes(client.get(&request(Kind::Node)).await?);
@@ -46,7 +46,9 @@ async fn read_versions(client: &Client) -> Result<Vec<String>> {
         group_by_version("controllers", controllers.into_iter().map(|found| (found.version, found.name)));
     let nodes = nodes.into_iter().map(|node| (node.description.unwrap_or_default().version, node.name));
     lines.extend(group_by_version("nodes", nodes));
-    lines.extend(level.map(|level| format!("feature level {level}")));
+    if let Some(level) = level {
+        lines.push(format!("feature level {level}"));
+    }
     Ok(lines)
 }
 

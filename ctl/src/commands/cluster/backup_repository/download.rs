@@ -18,6 +18,7 @@ use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
 
+/// Entry in the output of `restic snapshots --json`.
 #[derive(Deserialize)]
 struct Snapshot {
     short_id: String,
@@ -61,6 +62,7 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
             .time
             .parse::<jiff::Timestamp>()
             .map_or(0, |time| time.as_millisecond().unsigned_abs()),
+        // A cluster stores its backups under the host name `wharf-<cluster id>`.
         cluster: snapshot.hostname.trim_start_matches("wharf-").to_owned(),
         ..SavedCopy::default()
     };
@@ -69,15 +71,20 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
     Ok(backups)
 }
 
-/// Returns the id of the newest backup. The user has to choose if that may be the backup of a drill, or an
-/// old backup with a wrong date.
+/// Returns the id of the newest backup. `backups` must be sorted, the oldest first. Fails, so that the user
+/// has to choose, if the newest backup may be the wrong one:
+///
+/// * Several clusters have backups. One of them may be a copy that was restored for a recovery drill.
+/// * Some backups, but not all, are dated in the future. They may be old ones, made while a clock was wrong.
 fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
-    // Keep the newest backup of each cluster, and separately its newest backup with a date in the future.
     let now = now_millis();
-    let name_series = |backup: &SavedCopy| (backup.cluster.clone(), backup.created > now);
-    let by_series: BTreeMap<_, SavedCopy> =
-        backups.into_iter().map(|backup| (name_series(&backup), backup)).collect();
-    let newest: Vec<SavedCopy> = by_series.into_values().collect();
+    let mut newest_by_group = BTreeMap::new();
+    for backup in backups {
+        let is_in_future = backup.created > now;
+        // Each backup replaces the older one of its group.
+        newest_by_group.insert((backup.cluster.clone(), is_in_future), backup);
+    }
+    let newest: Vec<SavedCopy> = newest_by_group.into_values().collect();
     match &newest[..] {
         [] => Err(Failure::not_found(format!("{location} has no backup of a cluster's state"))),
         [backup] => Ok(backup.id.clone()),
@@ -95,6 +102,7 @@ async fn run_restic(location: &str, key: &RepositoryKey, args: &[&str]) -> Resul
     let mut restic = Command::new("restic");
     // The lost cluster may have left a lock, and the repository may be read-only.
     restic.args(["--no-cache", "--no-lock", "--quiet"]).args(args).kill_on_drop(true);
+    // If the user has set these variables, they would override or conflict with the two below.
     for overriding in ["RESTIC_REPOSITORY_FILE", "RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND"] {
         restic.env_remove(overriding);
     }

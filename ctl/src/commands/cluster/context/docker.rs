@@ -40,7 +40,8 @@ pub(super) async fn create(
     let credentials = context.credentials().map_err(|error| Failure::failed(format_error(&error)))?;
     let address = match address {
         Some(address) => {
-            // The user may know that the address will work later, or from another place.
+            // A failure is only a warning: the user may know that the address will work later, or from
+            // another place.
             if let Err(reason) = prepare_endpoint(context, &credentials, &address).await {
                 eprintln!("warning: docker cannot use this address now: {reason}");
             }
@@ -92,8 +93,8 @@ async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Re
     let mut delay = Duration::ZERO;
     for controller in &context.addresses {
         let host = SubjectName::from_address(controller).ok();
-        let usual = host.map(|host| format_address(&host.to_string(), DOCKER_API_PORT));
-        for address in usual.into_iter().chain([controller.clone()]) {
+        let docker_api_address = host.map(|host| format_address(&host.to_string(), DOCKER_API_PORT));
+        for address in docker_api_address.into_iter().chain([controller.clone()]) {
             attempts.push(async move {
                 sleep(delay).await;
                 prepare_endpoint(context, credentials, &address).await.map(|()| address)
@@ -114,19 +115,20 @@ async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Re
     )))
 }
 
-/// Checks that a controller serves Docker's API at an address, and has its certificate extended by that host
-/// if necessary. Returns the reason why `docker` would fail there.
+/// Checks that a controller serves Docker's API at an address. `docker` also demands that the controller's
+/// certificate names the host, so the cluster is asked to add that name if it is missing. The error is the
+/// reason why `docker` would fail at this address.
 async fn prepare_endpoint(
     context: &ClientContext,
     credentials: &Credentials,
     address: &str,
 ) -> std::result::Result<(), String> {
     let host = SubjectName::from_address(address).map_err(|error| error.to_string())?;
-    let is_valid = async || match fetch_docker_certificate(address, credentials).await {
+    let certificate_names_host = async || match fetch_docker_certificate(address, credentials).await {
         Ok(leaf) => Ok(leaf.names.contains(&host)),
         Err(error) => Err(error.to_string()),
     };
-    if is_valid().await? {
+    if certificate_names_host().await? {
         return Ok(());
     }
     let problem = format!("the certificate at {address} is not valid for {host}");
@@ -137,7 +139,7 @@ async fn prepare_endpoint(
             failure.message
         )
     })?;
-    if is_valid().await? {
+    if certificate_names_host().await? {
         Ok(())
     } else {
         Err(format!("{problem}, and its controller has not added the name; see its log"))
