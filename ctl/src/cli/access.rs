@@ -119,8 +119,8 @@ Example:
 #[derive(Debug, Subcommand)]
 pub enum PermitCommand {
     /// Allow settings or objects for some stacks
-    #[command(after_help = list_privileges())]
-    #[command(after_help = "\
+    #[command(after_help = list_privileges() + "
+
 Example:
   wharf permit add 'team-a-*' network:proxy bind-ro:/etc/localtime")]
     Add {
