@@ -1,5 +1,8 @@
-//! `wharf console`: forwards the requests of a browser on this machine to a controller, through the
-//! connection of the context.
+//! `wharf console`: makes the cluster's web console available to a browser on this machine.
+//!
+//! The command listens on a local port, and forwards each request to a controller. It connects with the
+//! user's context, which is the stored addresses and credentials for a cluster. `session` decides which
+//! browsers may use these credentials, and `tunnel` carries the requests.
 
 mod session;
 mod tunnel;
@@ -29,8 +32,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest delay after a failure to accept a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Prints a link that logs one browser in at the console's host name, as `user` or as the user of the
-/// context.
+/// Prints a link that logs one browser in, as `user` or else as the user of the context. The link is for a
+/// console that the cluster serves under its own host name, so it needs no local port.
 ///
 /// # Errors
 /// If the console has no host name, or the cluster refuses.
@@ -59,7 +62,8 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
     let listener = listener.map_err(|error| {
         Failure::failed(format!("cannot listen on port {port}: {error}; choose another one with --port"))
     })?;
-    // The terminal is a better place than the browser for the reason why the context does not work.
+    // Open one tunnel as a test, so that a context that does not work is reported in the terminal and not in
+    // the browser.
     tunnel::open(client).await?;
     let session = RefCell::new(Session::new(listener.local_addr()?));
     let link = session.borrow().create_link();
@@ -72,16 +76,19 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
         session.borrow_mut().open_in_browser();
     }
     let mut connections = FuturesUnordered::new();
-    let mut addresses = std::pin::pin!(client.follow_addresses());
+    // The command can run for long, so it keeps the controllers' addresses up to date. This future never
+    // ends.
+    let mut address_updates = std::pin::pin!(client.follow_addresses());
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => connections.push(serve_connection(client, &session, stream)),
-                // There are too many open files, until some connections end.
+                // The process has too many open files. Try again when a connection has ended, or after a
+                // delay.
                 Err(_) => drop(timeout(RETRY_DELAY, connections.next()).await),
             },
             Some(()) = connections.next() => {}
-            never = &mut addresses => match never {},
+            never = &mut address_updates => match never {},
         }
     }
 }
@@ -90,7 +97,7 @@ async fn serve_connection(client: &Client, session: &RefCell<Session>, stream: T
     // Send the keystrokes of a shell without delay. If this fails, they are only slower.
     let _ = stream.set_nodelay(true);
     let service = service_fn(async |request| Ok::<_, Infallible>(answer(client, session, request).await));
-    // Browsers close connections at any time.
+    // Browsers close connections at any time, so an error is not worth a message.
     let _ = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
@@ -99,6 +106,7 @@ async fn serve_connection(client: &Client, session: &RefCell<Session>, stream: T
         .await;
 }
 
+/// Answers one request of a browser: forwards it to a controller, logs the browser in, or refuses it.
 async fn answer(
     client: &Client,
     session: &RefCell<Session>,
@@ -106,7 +114,8 @@ async fn answer(
 ) -> Response<Body> {
     let admission = session.borrow_mut().admit(request.uri(), request.headers());
     let accepted = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    // Scripts of pages show a plain text as a notice.
+    // A browser that loads a page gets an error as HTML. The scripts of a page get plain text, which they
+    // show as a notice.
     let create_error = if accepted.is_some_and(|types| types.starts_with("text/html")) {
         create_page
     } else {
@@ -115,7 +124,10 @@ async fn answer(
     match admission {
         Admission::Forward(uri) => {
             *request.uri_mut() = uri;
+            // The cookie is only for this command. The controller knows the user from the context's
+            // credentials.
             request.headers_mut().remove(header::COOKIE);
+            // With the context's registry, image names mean the same in the console as in `wharf apply`.
             if let Some(registry) = client.registry.as_ref().and_then(|registry| registry.parse().ok()) {
                 request.headers_mut().insert(wharf_proto::CONTEXT_REGISTRY_HEADER, registry);
             }
@@ -130,11 +142,13 @@ async fn answer(
         }
         Admission::LogIn { cookie, location } => {
             eprintln!("A browser has logged in. This link logs in another one:");
-            // The browser works without the next link.
+            // This login is valid even if the next link cannot be printed.
             let _ = print_line(&session.borrow().create_link());
             let mut response = create_response(StatusCode::SEE_OTHER, "");
             for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, location)] {
-                response.headers_mut().extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+                if let Ok(value) = HeaderValue::try_from(value) {
+                    response.headers_mut().insert(name, value);
+                }
             }
             response
         }
@@ -162,11 +176,13 @@ fn create_page(status: StatusCode, text: &str) -> Response<Body> {
     response
 }
 
+/// Returns a response with plain text.
 fn create_response(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = Response::new(Body::new(format!("{text}\n")));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     if status == StatusCode::BAD_GATEWAY {
+        // No controller answers, so let the browser try again after five seconds.
         headers.insert(header::REFRESH, HeaderValue::from_static("5"));
     }
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

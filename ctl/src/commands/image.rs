@@ -1,4 +1,8 @@
-//! `wharf image`: manages images in registries, on nodes and in the local store.
+//! `wharf image`: manages images in registries, on nodes and in the local store on this machine.
+//!
+//! This file dispatches the subcommands, and completes image names that have no registry. Two settings apply
+//! to such names: the registry of the user's context (the stored connection to a cluster), and the cluster's
+//! default registry. `client` is `None` if the command runs without a cluster.
 
 mod archive;
 pub mod build;
@@ -47,8 +51,8 @@ pub(crate) async fn run<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     command: ImageCommand,
 ) -> Result<()> {
-    // Most commands also work without a cluster. They then only trust registries whose certificate was signed
-    // by an authority of the system.
+    // Most commands also work without a cluster. They then lack the cluster's CA, so they only trust the CAs
+    // of the operating system.
     let client = match open_client() {
         Ok(client) => Some(client),
         // These commands need a cluster, and report this error themselves below.
@@ -115,25 +119,31 @@ async fn resolve_source(client: Option<&Client>, name: &str) -> Result<ImageName
     };
     match fetch_registries(client, name).await {
         Ok(registries) => parse_name(&registries.resolve_image(client, name).await?),
-        // An image of the context's registry needs no cluster.
-        Err(failure) => match Registries::default().resolve_image(client, name).await? {
-            in_context if in_context != name => parse_name(&in_context),
-            _ => Err(failure),
-        },
+        // The cluster's default registry is unknown, but it does not matter if the context's registry has the
+        // image. With empty settings, `resolve_image` changes the name only in that case.
+        Err(failure) => {
+            let resolved = Registries::default().resolve_image(client, name).await?;
+            let is_in_context_registry = resolved != name;
+            if is_in_context_registry { parse_name(&resolved) } else { Err(failure) }
+        }
     }
 }
 
 /// Returns the full name of an image to write or to remove. A name without a registry refers to the context's
 /// registry, or to the cluster's default one if the context has none.
 async fn resolve_target(client: Option<&Client>, name: &str) -> Result<ImageName> {
-    match client.filter(|client| client.registry.is_none() && explicit_registry(name).is_none()) {
-        Some(client) => fetch_registries(client, name).await?.resolve_target(client, name),
-        None => parse_target(client, name),
+    match client {
+        Some(client) if client.registry.is_none() && explicit_registry(name).is_none() => {
+            fetch_registries(client, name).await?.resolve_target(client, name)
+        }
+        _ => parse_target(client, name),
     }
 }
 
-/// Returns the cluster's registries, for the image `name`. Docker Hub cannot stand in for an unknown default
-/// registry: it would deliver a stranger's image, or receive a private one.
+/// Returns the cluster's registry settings. `name` is the image that needs them, for the error message.
+///
+/// Fails if the cluster does not answer. Falling back to Docker Hub would be dangerous: a pull could get a
+/// stranger's image, and a push could publish a private one.
 async fn fetch_registries(client: &Client, name: &str) -> Result<Registries> {
     let fetched = tokio::time::timeout(REGISTRIES_TIMEOUT, Registries::fetch(client)).await;
     let fetched = fetched.unwrap_or_else(|_| Err(Failure::unreachable("no controller responds")));

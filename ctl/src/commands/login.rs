@@ -82,7 +82,8 @@ pub(crate) async fn logout(client: &Client, registry: Option<&str>) -> Result<()
 /// If the text is not a registry.
 pub fn parse_host(text: &str) -> Result<String> {
     let bare = text.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-    // The rules for registries are part of the syntax of image names, so the registry is parsed in one.
+    // Only the parser of image names knows the rules for registries, so append a dummy repository and parse
+    // that name.
     let name = format!("{bare}/any");
     let has_registry = !bare.contains('/') && explicit_registry(&name).is_some();
     match name.parse::<ImageName>() {
@@ -118,15 +119,15 @@ fn read_password_from(input: impl Read) -> Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Checks credentials with the registry. If it is unreachable from this machine, only a warning is printed,
-/// because nodes may still reach it.
+/// Fails if the registry rejects the credentials. Any other error, such as an unreachable registry, only
+/// causes a warning, because nodes may still reach the registry.
 async fn check_credentials(
     client: &Client,
     registries: &Registries,
     registry: &str,
     credentials: &Credentials,
 ) -> Result<()> {
-    // With the certificate, the cluster's registry would accept any password.
+    // Leave out the user's client certificate. With it, the cluster's own registry would accept any password.
     let options = RegistryOptions { identity: None, ..registry_options(Some(client), None) };
     let registry_client = RegistryClient::new(options);
     registry_client.update_settings(registries.settings());
@@ -171,7 +172,7 @@ pub(super) async fn prompt(question: &str, echo: Echo) -> Result<String> {
     Ok(answer.trim_end_matches('\r').to_owned())
 }
 
-/// Disables the echo of the terminal until it is dropped.
+/// Disables the echo of the terminal until it is dropped. It holds the original settings.
 struct HiddenInput(Termios);
 
 impl HiddenInput {

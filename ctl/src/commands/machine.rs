@@ -1,7 +1,8 @@
 //! `wharf machine`, `wharf upgrade` and `wharf doctor`: the commands that work on machines through SSH.
 //!
-//! `shell` runs the functions of `actions.sh` there. Each command reads `facts` first, and derives its steps
-//! from them. It keeps no record of its own, so running it again continues after an interruption.
+//! The module `shell` runs the functions of the script `actions.sh` on a machine. Each command first reads
+//! the machine's state (module `facts`), and derives its steps from that. It keeps no record of its own, so
+//! running it again continues after an interruption.
 
 mod add;
 mod checks;
@@ -53,12 +54,13 @@ pub(crate) async fn run<'a>(
 }
 
 /// Runs steps at the same time, and returns their results in order. A failure does not interrupt the other
-/// steps.
+/// steps. Several failures are combined into one.
 async fn run_all<T>(steps: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
     let results: Vec<Result<T>> = stream::iter(steps).buffered(PARALLEL_MACHINES).collect().await;
     let failures: Vec<&str> =
         results.iter().filter_map(|result| Some(result.as_ref().err()?.message.as_str())).collect();
     if failures.len() > 1 {
+        // `main` prints "error: " before the first message.
         return Err(Failure::failed(failures.join("\nerror: ")));
     }
     results.into_iter().collect()
@@ -66,6 +68,7 @@ async fn run_all<T>(steps: impl IntoIterator<Item = impl Future<Output = Result<
 
 /// Adds a line with the next step to a failure.
 fn advise(failure: Failure, advice: &str) -> Failure {
+    // A closed standard output ends the process silently, so this failure must keep its empty message.
     if failure.is_broken_pipe() {
         return failure;
     }

@@ -6,7 +6,8 @@ use std::io::{IsTerminal, stderr};
 use tonic::{Status, Streaming};
 use wharf_proto::v1::MoveVolumeProgress;
 
-/// Shows `progress` until the move of `subject` has ended. `list_command` tells users where the subject is.
+/// Shows `progress` until the move of `subject` has ended. `list_command` is the command with which users can
+/// find out where the subject is, if the connection is lost.
 ///
 /// # Errors
 /// If the move fails, or its result is unknown.
@@ -53,6 +54,7 @@ impl MoveProgress {
         MoveProgress { bar: ProgressBar::new(0).with_style(style) }
     }
 
+    /// Shows one update, which has either byte counts or a note.
     fn show(&mut self, progress: &MoveVolumeProgress) {
         if progress.note.is_empty() {
             self.bar.set_length(progress.total);

@@ -1,8 +1,9 @@
-//! Decides which requests get the rights of the context. Every program and every web page on this machine can
-//! reach the port.
+//! Access control of `wharf console`: decides which requests are forwarded to a controller with the user's
+//! credentials. It is needed because every program and every web page on this machine can reach the local
+//! port.
 //!
-//! A link with a code logs one browser in, which gets a cookie. Browsers send cookies to all ports of a host,
-//! so this cookie is limited to a random path that other servers on this machine do not know.
+//! A link with a one-time code logs one browser in, which gets a cookie. Browsers send cookies to all ports
+//! of a host, so this cookie is limited to a random path that other servers on this machine do not know.
 
 use std::{io::Write, net::SocketAddr};
 
@@ -19,18 +20,20 @@ const PATH_DIGITS: usize = 12;
 /// Secrets of one run of the command.
 pub(super) struct Session {
     address: SocketAddr,
+    /// One-time code in the link that logs the next browser in.
     code: String,
     /// Beginning of the paths of all pages, without its last slash.
     prefix: String,
+    /// `NAME=SECRET`, which all logged-in browsers send.
     cookie: String,
-    /// Page that leads to the first link, until that is used.
+    /// Temporary HTML file that redirects to the first link. It is deleted when that link has been used.
     start_page: Option<NamedTempFile>,
 }
 
 /// Decision about a request.
 #[derive(Debug, PartialEq)]
 pub(super) enum Admission {
-    /// The request goes to a controller, with this address.
+    /// The request goes to a controller, with this URI, which lacks the random prefix.
     Forward(Uri),
     /// The request has used up the code.
     LogIn {
@@ -45,6 +48,7 @@ fn generate_secret() -> String {
     uuid::Uuid::new_v4().simple().to_string()
 }
 
+/// Compares in constant time, so that the duration reveals nothing about the secret.
 fn is_same(sent: &str, secret: &str) -> bool {
     sent.as_bytes().ct_eq(secret.as_bytes()).into()
 }
@@ -91,12 +95,14 @@ impl Session {
         }
     }
 
+    /// Decides about a request. `/login?CODE` with the current code logs the browser in, and replaces the
+    /// code. Any other request needs both the random path and the cookie.
     pub(super) fn admit(&mut self, uri: &Uri, headers: &HeaderMap) -> Admission {
         if uri.path() == "/login" && is_same(uri.query().unwrap_or_default(), &self.code) {
             self.code = generate_secret();
             self.start_page = None;
-            // With `Strict`, a browser would not send the cookie after a link in a terminal that is a web
-            // page. Requests for pages change nothing.
+            // With `SameSite=Strict`, the login would fail if the user clicks the link in a terminal that is
+            // itself a web page. `Lax` is safe, because requests for pages change nothing.
             let cookie = format!("{}; Path={}/; HttpOnly; SameSite=Lax", self.cookie, self.prefix);
             return Admission::LogIn { cookie, location: format!("{}/", self.prefix) };
         }

@@ -14,7 +14,8 @@ use crate::{
     tunnel::create_tunnel,
 };
 
-/// Opens a connection to the console of a controller.
+/// Opens a connection to the console of a controller. `call_service` repeats `call` at other controllers if
+/// it fails temporarily.
 pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
     let attempts = std::cell::Cell::new(0);
     let call = async |channel| {

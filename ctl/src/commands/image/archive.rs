@@ -1,4 +1,7 @@
-//! `wharf image save` and `wharf image load`: transfer of images between archives and registries.
+//! `wharf image save` and `wharf image load`: copy images between archives and registries.
+//!
+//! Both directions go through a temporary directory, which holds the manifests and layers by digest (a
+//! `ContentStore`).
 
 use super::{parse_platform, progress::ProgressDisplay, registry, resolve_source, resolve_target};
 use crate::{
@@ -67,13 +70,14 @@ pub(crate) async fn save(client: Option<&Client>, args: Save) -> Result<()> {
         names.push(resolve_source(client, name).await?);
     }
     let directory = tempfile::tempdir()?;
-    let all: Vec<&ImageName> = names.iter().collect();
+    let name_refs: Vec<&ImageName> = names.iter().collect();
     let (transfer, credentials) =
-        prepare_transfer(client, &all, &args.registry, directory.path(), "downloading").await?;
+        prepare_transfer(client, &name_refs, &args.registry, directory.path(), "downloading").await?;
     let platform: Option<Platform> =
         if args.all_platforms { None } else { Some(parse_platform(args.platform.as_deref())?) };
     let mut images = Vec::new();
     for name in names {
+        // `top` describes the image's manifest, or its index if it has one for several platforms.
         let top = transfer.fetch(registry_image(&name, &credentials), platform.as_ref()).await?;
         images.push((name, top));
     }
@@ -143,8 +147,15 @@ pub(crate) async fn load(client: Option<&Client>, args: Load) -> Result<()> {
     Ok(())
 }
 
-/// Returns the file of the archive (`None` for standard input) and the new name of its image. A single
-/// argument is the file if one with this name exists, and otherwise the image name.
+/// Returns the file of the archive (`None` for standard input) and the new name of its image. `input` is the
+/// option `--input`, and `first` and `second` are the positional arguments:
+///
+/// ```text
+/// load --input FILE [NAME]
+/// load FILE NAME
+/// load FILE                 if this file exists
+/// load [NAME]               otherwise; reads standard input
+/// ```
 fn parse_load_arguments(
     input: Option<PathBuf>,
     first: Option<String>,

@@ -41,6 +41,7 @@ pub(crate) async fn build(client: &Client, args: BuildImage) -> Result<()> {
         return Err(Failure::usage("the image name is missing; add it with -t NAME"));
     }
     let registries = Registries::fetch(client).await?;
+    // Adds the registry to a name that has none.
     let full_name = |name: &str| Ok(registries.resolve_target(client, name)?.to_string());
     let mut names = args.tag.iter().map(|name| full_name(name)).collect::<Result<Vec<String>>>()?;
     if names.is_empty() {
@@ -49,19 +50,11 @@ pub(crate) async fn build(client: &Client, args: BuildImage) -> Result<()> {
     }
     // With `-`, standard input contains only a Dockerfile, and the build has no context.
     let from_stdin = args.directory == "-";
-    let dockerfile = match (&args.file, from_stdin) {
-        (Some(_), true) => {
-            return Err(Failure::usage("--file cannot be combined with - as the build context"));
-        }
-        (None, true) => Dockerfile::Text { text: read_stdin()?, name: "Dockerfile".to_owned() },
-        (Some(file), false) if file == Path::new("-") => {
-            Dockerfile::Text { text: read_stdin()?, name: "Dockerfile".to_owned() }
-        }
-        (Some(file), false) => Dockerfile::File(file.clone()),
-        (None, false) => Dockerfile::File(Path::new(&args.directory).join("Dockerfile")),
-    };
+    let dockerfile = choose_dockerfile(&args, from_stdin)?;
     let definition = build_definition(&args)?;
     let build_args = parse_pairs("build-arg", &args.build_arg, MissingValue::FromEnvironment)?;
+    // `parse_cache` returns the name of a cache image and a mode. The mode only matters for writing the
+    // cache.
     let cache_source = |text: &String| full_name(builds::parse_cache("cache-from", text)?.0);
     let cache_from = args.cache_from.iter().map(cache_source).collect::<Result<_>>()?;
     let (cache_to, cache_mode) = match &args.cache_to {
@@ -107,8 +100,24 @@ pub(crate) async fn build(client: &Client, args: BuildImage) -> Result<()> {
     }
 }
 
-/// Parses the arguments that have the same syntax as keys of `build` in a Compose file. Only these keys of
-/// the result are used. The other values, such as the context, are placeholders.
+/// Returns the Dockerfile that the arguments select. `is_context_stdin` is true if the build context is `-`.
+fn choose_dockerfile(args: &BuildImage, is_context_stdin: bool) -> Result<Dockerfile> {
+    Ok(match (&args.file, is_context_stdin) {
+        (Some(_), true) => {
+            return Err(Failure::usage("--file cannot be combined with - as the build context"));
+        }
+        (None, true) => Dockerfile::Text { text: read_stdin()?, name: "Dockerfile".to_owned() },
+        (Some(file), false) if file == Path::new("-") => {
+            Dockerfile::Text { text: read_stdin()?, name: "Dockerfile".to_owned() }
+        }
+        (Some(file), false) => Dockerfile::File(file.clone()),
+        (None, false) => Dockerfile::File(Path::new(&args.directory).join("Dockerfile")),
+    })
+}
+
+/// Parses the arguments that have the same syntax as keys of `build` in a Compose file, such as `--add-host`.
+/// To reuse the Compose parser, it puts them into a generated Compose file. Only these keys of the result are
+/// used: the project's name and the context are dummy values.
 fn build_definition(args: &BuildImage) -> Result<Build> {
     let ulimits =
         args.ulimit.iter().map(|limit| parse_ulimit(limit)).collect::<Result<serde_json::Map<_, _>>>()?;
@@ -158,7 +167,9 @@ fn parse_pairs(
                 all.insert(name.to_owned(), value.to_owned());
             }
             None if missing_value == MissingValue::FromEnvironment && !text.is_empty() => {
-                all.extend(std::env::var(text).ok().map(|value| (text.clone(), value)));
+                if let Ok(value) = std::env::var(text) {
+                    all.insert(text.clone(), value);
+                }
             }
             _ => return Err(Failure::usage(format!("--{option} {text:?} is not NAME=VALUE"))),
         }
@@ -204,6 +215,7 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>> {
         |error: std::io::Error| Failure::failed(format!("cannot read secret {}: {error}", path.display()));
     let mut value = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
+    // One more byte shows that the file is too large.
     file.take(MAX_SECRET_BYTES + 1).read_to_end(&mut value).map_err(failed)?;
     if value.len() as u64 > MAX_SECRET_BYTES {
         let message = format!("secret {} is larger than {MAX_SECRET_BYTES} bytes", path.display());

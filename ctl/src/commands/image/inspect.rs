@@ -108,6 +108,8 @@ pub(crate) async fn inspect(client: Option<&Client>, args: InspectImage) -> Resu
 /// As [`inspect`].
 pub(crate) async fn history(client: Option<&Client>, args: InspectImage) -> Result<()> {
     let (_, image) = fetch_details(client, &args).await?;
+    // The history entries that have created a layer are in the same order as the layers, so each takes the
+    // next one.
     let mut layers = image.manifest.layers.iter();
     let mut entries: Vec<HistoryEntry> = Vec::new();
     for entry in &image.config.history {
@@ -128,6 +130,7 @@ pub(crate) async fn history(client: Option<&Client>, args: InspectImage) -> Resu
             let mut table = Table::new(&["CREATED", "CREATED BY", "SIZE", "COMMENT"]);
             for entry in entries {
                 let command = sanitize(&entry.created_by);
+                // Long commands are cut, except in the wide table.
                 let command = match command.char_indices().nth(MAX_COMMAND_LENGTH) {
                     Some((end, _)) if format == Format::Table => format!("{}…", &command[..end]),
                     _ => command,

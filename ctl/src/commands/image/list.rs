@@ -61,6 +61,7 @@ pub(crate) async fn list_context_registry(client: &Client, output: Format) -> Re
     .await
 }
 
+/// Returns an entry for each tag in a registry, with the details that `format` shows.
 async fn list_registry(
     client: Option<&Client>,
     registry: &str,
@@ -71,13 +72,15 @@ async fn list_registry(
     let credentials = connection.credentials.as_ref();
     let mut found = Vec::new();
     let is_table = matches!(format, Format::Table | Format::Wide);
-    let (shared, repositories): (Vec<_>, Vec<_>) = connection
+    // The cluster's Docker endpoint keeps its images in "shared" repositories below `docker/`. Tables hide
+    // them.
+    let (hidden, repositories): (Vec<_>, Vec<_>) = connection
         .client
         .list_repositories(registry, credentials)
         .await?
         .into_iter()
         .partition(|repository| is_table && is_shared_repository(repository));
-    if !shared.is_empty() {
+    if !hidden.is_empty() {
         eprintln!(
             "images that were built or pulled with docker are not listed; to list them, use: docker images"
         );
@@ -90,7 +93,7 @@ async fn list_registry(
             found.push(ListedImage { name: name.clone(), tag, ..ListedImage::default() });
         }
     }
-    // These formats show no details, which need a request for each image.
+    // Details cost one request for each image, so they are skipped for the formats that do not show them.
     if matches!(format, Format::Table | Format::Name) {
         return Ok(found);
     }
@@ -100,8 +103,8 @@ async fn list_registry(
     Ok(detailed.collect().await)
 }
 
-/// Adds the details from the image's manifest. An image that has been deleted in the meantime stays without
-/// details.
+/// Adds the details from the image's manifest. If the request fails, for example because the image has been
+/// deleted in the meantime, the image stays without details.
 async fn add_details(connection: &RegistryConnection, mut image: ListedImage) -> ListedImage {
     let Ok(name) = format!("{}:{}", image.name, image.tag).parse::<ImageName>() else { return image };
     if let Ok(fetched) = connection.client.fetch_manifest(&name, connection.credentials.as_ref()).await {

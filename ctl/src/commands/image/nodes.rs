@@ -1,4 +1,5 @@
-//! Images on nodes: listing, pulling in advance and pruning.
+//! Images on nodes: listing, pulling in advance and pruning. A controller forwards each request to the nodes,
+//! and streams their replies back. An empty list of `nodes` stands for all ready nodes.
 
 use crate::{
     cli::Format,

@@ -1,4 +1,5 @@
 //! Access to registries and to the local image store from this machine, with the credentials of the user.
+//! `client` is `None` if the command runs without a cluster.
 
 use crate::{
     cli::RegistryArgs,
@@ -21,8 +22,9 @@ const IMAGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// machine.
 const PASSWORD_VARIABLE: &str = "WHARF_REGISTRY_PASSWORD";
 
-/// Returns registry options that trust the cluster's authority, and authenticate with the user's client
-/// certificate. `plain_http` is the registry that is accessed without TLS, if any.
+/// Returns the options of a registry client. With a cluster, the client trusts the cluster's CA,
+/// authenticates with the user's certificate, and can reach the cluster's registry through a controller.
+/// `plain_http` is the registry that is accessed without TLS, if any.
 pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> RegistryOptions {
     let mut options = RegistryOptions::default();
     if let Some(client) = client {
@@ -74,10 +76,12 @@ pub fn connect(client: Option<&Client>, registry: &str, args: &RegistryArgs) -> 
     Ok(RegistryConnection { client: RegistryClient::new(options), credentials: credentials(args, registry)? })
 }
 
-/// Returns whether a registry has an image.
+/// Returns whether a registry has an image. This machine asks the registry first. If it gets no clear answer,
+/// a node asks.
 ///
 /// # Errors
-/// If the registry answers neither this machine nor a node.
+/// If neither of them gets a clear answer. The reason is `Denied` if the registry refuses the node although
+/// the cluster is logged in to it. In all other cases it is `Unanswered`, with the error of this machine.
 pub(crate) async fn has_image(
     client: &Client,
     registries: &Registries,
@@ -88,7 +92,7 @@ pub(crate) async fn has_image(
         .map_err(|failure| Unresolved::new(Reason::Unanswered, failure.message))?;
     connection.client.update_settings(registries.settings());
     let resolving = connection.client.resolve_digest(name, connection.credentials.as_ref());
-    let cause = match timeout(IMAGE_CHECK_TIMEOUT, resolving).await {
+    let local_error = match timeout(IMAGE_CHECK_TIMEOUT, resolving).await {
         Ok(Ok(_)) => return Ok(true),
         Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
         Ok(Err(error)) => format_error(&error),
@@ -101,7 +105,7 @@ pub(crate) async fn has_image(
         Ok(Err(refusal)) if refusal.reason == Reason::Denied && registries.has_login(name.registry()) => {
             Err(refusal)
         }
-        _ => Err(Unresolved::new(Reason::Unanswered, cause)),
+        _ => Err(Unresolved::new(Reason::Unanswered, local_error)),
     }
 }
 

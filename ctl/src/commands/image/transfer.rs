@@ -28,6 +28,7 @@ pub(crate) async fn pull(
         policy: PullPolicy::Always,
         credentials: registry::credentials(args, name.registry())?,
         progress: Some(progress.clone()),
+        // Only nodes fetch layers from each other.
         neighbours: None,
     };
     let pulled = images.pull(&name, &parse_platform(platform)?, &options).await;

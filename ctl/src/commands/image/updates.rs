@@ -9,7 +9,7 @@ use crate::{
 };
 use wharf_proto::v1::SetImageUpdatesRequest;
 
-/// Changes the given settings, and prints all.
+/// Changes the settings that are given in the arguments, and prints all settings.
 pub(super) async fn run(client: &Client, args: ImageUpdates) -> Result<()> {
     let settings = [
         ("watchtower-labels", args.watchtower_labels),

@@ -9,6 +9,10 @@
 //! 6. Add controllers and standbys of the registry, if there are enough machines.
 //!
 //! Every step skips what is already done, so the command can be repeated after a failure.
+//!
+//! `Facts` are what a machine reports about itself. `Members` are the controllers and nodes of the cluster.
+//! Where `members` is `None`, the user has no context (stored connection) for the cluster yet, and the first
+//! machine creates it.
 
 pub(super) mod addresses;
 mod controllers;
@@ -48,10 +52,11 @@ struct Addition {
     machine: Machine,
     /// Address at which other machines reach it. If it is empty, `wharf-setup` finds one.
     address: String,
-    /// Package to install, unless the machine has its programs.
+    /// Package to install; `None` if the machine keeps the programs that it has.
     package: Option<Package>,
 }
 
+/// Runs the steps that the module's comment lists.
 pub(super) async fn add<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     options: GlobalOptions<'_>,
@@ -72,23 +77,16 @@ pub(super) async fn add<'a>(
     reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
     let release = args.from.as_deref().map(Release::new);
     run_all(additions.iter_mut().map(|addition| addition.choose_package(release.as_ref()))).await?;
-    let controllers = controllers::describe_plan(args, &additions, members.as_ref())?;
+    let controllers_line = controllers::describe_plan(args, &additions, members.as_ref())?;
 
+    // The firewalls of the existing machines must admit the new ones, so they are part of the plan.
     let existing = ports::inspect_members(&additions, members.as_ref()).await;
     let proxy = if members.is_some() { fetch_proxy(open_client()?).await } else { None };
     let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
     reject_problems(&ports.check().await?).map_err(refuse)?;
-    for (position, addition) in additions.iter().enumerate() {
-        let created_context = if position == 0 { new_context.as_deref() } else { None };
-        print_line(&addition.describe(created_context))?;
-        if args.address.is_empty()
-            && let Some(line) = addition.describe_other_addresses()
-        {
-            print_line(&line)?;
-        }
-    }
-    let standbys = registries::describe_plan(&additions, members.as_ref(), controllers.is_some());
-    for line in ports.describe().into_iter().chain(controllers).chain(standbys) {
+    print_additions(&additions, new_context.as_deref(), args)?;
+    let standbys_line = registries::describe_plan(&additions, members.as_ref(), controllers_line.is_some());
+    for line in ports.describe().into_iter().chain(controllers_line).chain(standbys_line) {
         print_line(&line)?;
     }
     if args.dry_run {
@@ -106,8 +104,11 @@ pub(super) async fn add<'a>(
             first::create_cluster(first, context).await?;
         }
         let client = open_client()?;
-        let controllers = Members::fetch(client).await.map_err(first::explain_unreachable)?.list_addresses();
-        let nodes = run_all(additions.iter_mut().map(|addition| addition.join(client, &controllers))).await?;
+        let controller_addresses =
+            Members::fetch(client).await.map_err(first::explain_unreachable)?.list_addresses();
+        let nodes =
+            run_all(additions.iter_mut().map(|addition| addition.join(client, &controller_addresses)))
+                .await?;
         test_network(client, &nodes).await?;
         controllers::add_controllers(
             client,
@@ -120,6 +121,22 @@ pub(super) async fn add<'a>(
     steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
 }
 
+/// Prints the lines of the plan that say what happens on each machine.
+fn print_additions(additions: &[Addition], new_context: Option<&str>, args: &AddMachines) -> Result<()> {
+    for (position, addition) in additions.iter().enumerate() {
+        let created_context = if position == 0 { new_context } else { None };
+        print_line(&addition.describe(created_context))?;
+        if args.address.is_empty()
+            && let Some(line) = addition.describe_other_addresses()
+        {
+            print_line(&line)?;
+        }
+    }
+    Ok(())
+}
+
+/// Logs in to the machines, reads their facts, and chooses their addresses. Without `--address`, a machine
+/// gets the source address of its route to the first controller, which it reports as the fact `address`.
 async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Addition>> {
     let choose_address = |position: usize, machine: &Machine| {
         args.address
@@ -128,7 +145,8 @@ async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Ad
     };
     let mut controllers = members.map(Members::list_addresses).unwrap_or_default();
     let mut machines = Vec::new();
-    // The addresses of the others depend on their routes to the first controller.
+    // The first machine of a new cluster becomes the first controller. It is inspected alone, because the
+    // other machines need its address to look up their routes.
     if let (None, Some(destination)) = (members, args.machines.first()) {
         let first = Machine::inspect(destination, &[]).await?;
         let address = choose_address(0, &first);
@@ -149,10 +167,12 @@ async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Ad
 /// Returns the problems and warnings of the machines. `members` is `None` if the first machine creates the
 /// cluster, or has done so in an earlier attempt.
 fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
-    let first = additions
+    // If the first machine has a controller already, the machines may belong to that controller's cluster.
+    let first_controller = additions
         .first()
         .map(|first| &first.machine.facts)
         .filter(|facts| facts.find_id(CONTROLLER).is_some());
+    let expected_cluster = first_controller.and_then(|facts| facts.list_clusters().next());
     let mut findings = Vec::new();
     for (position, Addition { machine, address, .. }) in additions.iter().enumerate() {
         let name = &machine.shell.name;
@@ -163,11 +183,7 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
         findings.extend(checks::check_address(name, facts, address));
         match members {
             Some(members) => findings.extend(checks::check_membership(name, facts, members)),
-            None => findings.extend(checks::check_cluster_id(
-                name,
-                facts,
-                first.and_then(|first| first.list_clusters().next()),
-            )),
+            None => findings.extend(checks::check_cluster_id(name, facts, expected_cluster)),
         }
         if let Some(same) = additions[..position].iter().find(|other| other.machine.is_same(machine)) {
             findings.push(Finding::problem(
@@ -182,20 +198,26 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
 /// Prints the warnings, and fails with the problems.
 pub(super) fn reject_problems(findings: &[Finding]) -> Result<()> {
     let (problems, warnings): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.is_problem);
-    warnings.iter().for_each(|warning| eprintln!("{warning}"));
+    for warning in warnings {
+        eprintln!("{warning}");
+    }
     let problems: Vec<&str> = problems.iter().map(|problem| problem.text.as_str()).collect();
     if problems.is_empty() { Ok(()) } else { Err(Failure::failed(problems.join("\nerror: "))) }
 }
 
 impl Addition {
+    /// Sets `self.package`. `release` is the directory or URL with packages that the user has named, if any.
     async fn choose_package(&mut self, release: Option<&Release>) -> Result<()> {
         let Machine { shell, facts } = &self.machine;
         let is_installed = !facts.get("installation").is_empty();
         self.package = match release {
-            // Only `wharf upgrade` replaces the programs of a member, because it looks after the cluster.
+            // A member keeps its programs. Only `wharf upgrade` replaces them, because it checks the
+            // cluster's health while it does.
             _ if is_installed && facts.is_member() => None,
-            Some(release) => Some(release.find_package(shell).await?)
-                .filter(|package| package.version != facts.get("version")),
+            Some(release) => {
+                let package = release.find_package(shell).await?;
+                if package.version == facts.get("version") { None } else { Some(package) }
+            }
             None if is_installed => None,
             None => {
                 return Err(Failure::usage(format!(
@@ -208,7 +230,7 @@ impl Addition {
         Ok(())
     }
 
-    /// `new_context` is set for the machine that creates the cluster.
+    /// Returns the machine's line of the plan. `new_context` is set for the machine that creates the cluster.
     fn describe(&self, new_context: Option<&str>) -> String {
         let Machine { shell, facts } = &self.machine;
         let install = self
@@ -243,9 +265,8 @@ impl Addition {
     }
 
     async fn install(&self, release: Option<&Release>) -> Result<()> {
-        let (Some(release), Some(package), shell) = (release, &self.package, &self.machine.shell) else {
-            return Ok(());
-        };
+        let (Some(release), Some(package)) = (release, &self.package) else { return Ok(()) };
+        let shell = &self.machine.shell;
         eprintln!("{}: installing version {}", shell.name, package.version);
         release.store(shell, package).await?;
         shell.call(&["install_programs", &package.name]).await.map(drop)
@@ -263,6 +284,7 @@ impl Addition {
         {
             return Err(Failure::failed(finding.text));
         }
+        // An agent that has joined in an earlier attempt has its certificate, so it needs no join token.
         let token =
             if facts.find_id(AGENT).is_some() { String::new() } else { fetch_token(client, AGENT).await? };
         shell.call(&["join_cluster", AGENT, &token, &controllers.join(","), &self.address]).await?;
@@ -276,6 +298,7 @@ impl Addition {
                 _ => return Err(shell.fail_with_log(AGENT, "its node does not become ready").await),
             }
         };
+        // Record the SSH destination, so that later commands find the machine by the name of its node.
         let set = [(SSH_LABEL.to_owned(), shell.name.clone())].into();
         let request =
             SetNodeLabelsRequest { request_id: request_id(), node: node.id.clone(), set, remove: Vec::new() };
@@ -288,11 +311,12 @@ impl Addition {
 /// Tests the network between the added nodes, and between them and a few existing nodes.
 async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
     let members = Members::fetch(client).await?;
-    let (new, old): (Vec<&Node>, Vec<&Node>) =
+    let (new_nodes, old_nodes): (Vec<&Node>, Vec<&Node>) =
         members.nodes.iter().partition(|node| added.iter().any(|new| new.id == node.id));
-    let (mut nodes, untested): (Vec<&Node>, Vec<&Node>) =
-        new.into_iter().partition(|node| probe::can_test(node));
-    let describe = |node: &Node| {
+    let (mut tested, untested): (Vec<&Node>, Vec<&Node>) =
+        new_nodes.into_iter().partition(|node| probe::can_test(node));
+    // `trouble` is a fault that keeps a node from starting tasks, such as a full disk.
+    let explain_untested = |node: &Node| {
         let place = format!("node {}", node.name);
         match node.description.as_ref().filter(|machine| !machine.trouble.is_empty()) {
             Some(machine) => Finding::problem(&place, &machine.trouble),
@@ -302,9 +326,9 @@ async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
             ),
         }
     };
-    reject_problems(&untested.into_iter().map(describe).collect::<Vec<_>>())?;
-    nodes.extend(old.into_iter().filter(|node| probe::can_test(node)).take(TESTED_OLD_NODES));
-    let outcome = probe::test_network(client, &nodes).await?;
+    reject_problems(&untested.into_iter().map(explain_untested).collect::<Vec<_>>())?;
+    tested.extend(old_nodes.into_iter().filter(|node| probe::can_test(node)).take(TESTED_OLD_NODES));
+    let outcome = probe::test_network(client, &tested).await?;
     reject_problems(&outcome.findings)?;
     outcome.describe_success().map_or(Ok(()), |line| print_line(&sanitize(&line)))
 }

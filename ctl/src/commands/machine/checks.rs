@@ -16,11 +16,14 @@ const MIN_KERNEL: (u32, u32) = (5, 12);
 const MIN_FREE_MIB: u64 = 1024;
 /// Free space below which few images fit.
 const LOW_FREE_MIB: u64 = 5 * 1024;
+/// Clock error in seconds above which a machine gets a warning.
 const TOLERATED_CLOCK_ERROR: u64 = 5;
-/// Certificates are valid from one day before they are issued.
+/// Clock error in seconds above which a machine is refused. Certificates are valid from one day before they
+/// are issued, so a smaller error does not invalidate them.
 const MAX_CLOCK_ERROR: u64 = 12 * 3600;
 /// Number of log entries that a healthy controller may lack while the cluster is busy.
 const MAX_BEHIND: u64 = 1000;
+/// Ports that each program needs.
 const PORTS: [(&str, &[&str]); 3] = [
     (CONTROLLER, &["7400/tcp", "2376/tcp", "7480/tcp"]),
     (AGENT, &["7481/udp", "7482/udp"]),
@@ -36,7 +39,7 @@ const FEATURES: [(&str, &str); 3] = [
     ("cgroups", "it has no cgroups; remove the kernel's options that disable them, and restart"),
 ];
 
-/// Features that `try_kernel` can find missing, with the modules that provide them.
+/// Features that `try_kernel` in `network.sh` can report as lacking, with the modules that provide them.
 const KERNEL_PARTS: [(&str, &str); 4] = [
     ("bridge", "bridge"),
     ("veth", "veth"),
@@ -63,8 +66,10 @@ impl Finding {
     }
 }
 
-/// Joins the findings that differ only in their place, so that their advice is printed once.
+/// Joins the findings that differ only in their place, so that their advice is printed once. For example, "a:
+/// disk is full" and "b: disk is full" become "a, b: disk is full".
 pub(super) fn merge_findings(findings: Vec<Finding>) -> Vec<Finding> {
+    // Each group has its places, and its finding without a place.
     let mut groups: Vec<(Vec<String>, Finding)> = Vec::new();
     for Finding { is_problem, text } in findings {
         let (place, text) = text.split_once(": ").unwrap_or(("", text.as_str()));
@@ -96,6 +101,7 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
     let problem = |text: &str| Finding::problem(name, text);
     let warning = |text: &str| Finding::warning(name, text);
     let kernel = facts.get("kernel");
+    // `6.1.0-18-amd64` gives the version (6, 1).
     let mut numbers = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < MIN_KERNEL {
         let (major, minor) = MIN_KERNEL;
@@ -117,8 +123,9 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
             "memory limits have no effect; add cgroup_enable=memory to {place}, and restart"
         )));
     }
-    if let Some(free) =
-        facts.get("free_kib").parse::<u64>().ok().map(|kib| kib / 1024).filter(|free| *free < LOW_FREE_MIB)
+    let free_mib = facts.get("free_kib").parse::<u64>().ok().map(|kib| kib / 1024);
+    if let Some(free) = free_mib
+        && free < LOW_FREE_MIB
     {
         let text = format!("only {free} MiB are free for /var/lib/wharf; free some space");
         findings.push(if free < MIN_FREE_MIB { problem(&text) } else { warning(&text) });
@@ -130,7 +137,8 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
         );
         findings.push(if facts.clock_error > MAX_CLOCK_ERROR { problem(&text) } else { warning(&text) });
     }
-    // Only the ports of new programs must be free. Even a stopped agent leaves its tunnels on their ports.
+    // Only the ports of programs that have neither started nor joined must be free. The others occupy their
+    // own ports: even a stopped agent leaves its tunnels there.
     let is_new =
         |role: &str| roles.contains(&role) && !facts.is_wanted(role) && facts.find_id(role).is_none();
     for (role, ports) in PORTS.iter().filter(|(role, _)| is_new(role)) {
@@ -175,7 +183,8 @@ pub(super) fn check_kernel(name: &str, facts: &Facts) -> Option<Finding> {
     (!parts.is_empty()).then(|| Finding::problem(name, &text))
 }
 
-/// Checks that a new machine has an address for its node. `address` is the one that was given or detected.
+/// Checks that a new machine has an address for its node. `address` is the one that was given or detected. A
+/// machine without the program `ip` cannot report its addresses, so it passes.
 pub(super) fn check_address(name: &str, facts: &Facts, address: &str) -> Option<Finding> {
     if !address.is_empty() || facts.is_member() || !facts.has("feature", "ip") {
         return None;
@@ -188,7 +197,8 @@ pub(super) fn check_address(name: &str, facts: &Facts, address: &str) -> Option<
     Some(Finding::problem(name, &text))
 }
 
-/// Checks that a machine has reached the controllers that it was asked to try.
+/// Checks that a machine has reached the controllers that it was asked to try. It is a problem if it reaches
+/// none of them, and a warning if it reaches only some.
 pub(super) fn check_connections(name: &str, facts: &Facts, controllers: &[String]) -> Option<Finding> {
     let lost: Vec<&str> =
         controllers.iter().map(String::as_str).filter(|address| facts.has("unreachable", address)).collect();
@@ -223,6 +233,7 @@ pub(super) fn check_membership(name: &str, facts: &Facts, members: &Members) -> 
 /// Checks that the programs that have joined a cluster run.
 pub(super) fn check_programs(name: &str, facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
+    let is_upgrading = facts.find("upgraded_from").is_some();
     for program in facts.programs.iter().filter(|program| program.identity.is_some()) {
         let unit = format!("wharf-{}", program.role);
         if program.is_failing() {
@@ -235,20 +246,21 @@ pub(super) fn check_programs(name: &str, facts: &Facts) -> Vec<Finding> {
                 name,
                 &format!("{unit} is stopped; run there: systemctl enable --now {unit}"),
             ));
-        } else if program.is_outdated && facts.find("upgraded_from").is_none() {
+        } else if program.is_outdated && !is_upgrading {
             findings.push(Finding::warning(
                 name,
                 &format!("{unit} is not the installed version; run there: systemctl restart {unit}"),
             ));
         }
     }
-    if facts.find("upgraded_from").is_some() {
+    if is_upgrading {
         findings.push(Finding::warning(name, "its upgrade is not finished; run wharf upgrade again"));
     }
     findings
 }
 
-/// Checks that each controller but the one with the id `except` follows the leader.
+/// Checks that each controller but the one with the id `except` is healthy: it reports no problem of its
+/// machine, is reachable, and has caught up with the leader. A demoted controller stays a learner on purpose.
 pub(super) fn check_controllers(members: &Members, except: Option<&str>) -> Vec<Finding> {
     let others = members.controllers.iter().filter(|controller| Some(controller.id.as_str()) != except);
     let problems = others.filter_map(|controller| {
@@ -269,7 +281,8 @@ pub(super) fn check_controllers(members: &Members, except: Option<&str>) -> Vec<
     problems.collect()
 }
 
-/// Returns the finding for a problem of clocks, which only the leader measures.
+/// Converts a problem that the leader reports to a warning, if it is about a wrong clock. Only the leader
+/// measures the clocks of all machines.
 pub(super) fn check_clock(problem: &Problem) -> Option<Finding> {
     let Remedy { text, command, .. } = problem.remedies.last()?;
     matches!(problem.kind(), Some(Kind::NodeClockWrong | Kind::ClusterTimeWrong))
@@ -295,6 +308,7 @@ pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
                 "it is {} ({}); check its machine: wharf doctor {}",
                 node.state, node.message, node.name
             );
+            // Remove the parentheses if the message is empty.
             findings.push(Finding::problem(&place, &text.replace(" ()", "")));
         } else if !trouble.is_empty() {
             findings.push(Finding::problem(&place, trouble));

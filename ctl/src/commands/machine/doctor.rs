@@ -24,12 +24,14 @@ use wharf_proto::v1::{Node, ProxyDescription};
 /// Largest number of nodes whose network is tested.
 const MAX_TESTED_NODES: usize = 50;
 const ARCHIVED_LOG_LINES: &str = "2000";
-/// Least length of the words of letters and digits that the archive leaves out. Secrets of tokens and keys
-/// are longer.
+/// The archive hides every run of letters and digits that has at least this length. The secrets in tokens and
+/// keys are longer.
 const MIN_SECRET_LENGTH: usize = 32;
 
+/// Results of the checks so far.
 #[derive(Default)]
 struct Report {
+    /// Lines that were printed, for the archive.
     lines: Vec<String>,
     problems: usize,
     /// Names and contents of the archive's files.
@@ -38,6 +40,8 @@ struct Report {
     proxy: Option<ProxyDescription>,
 }
 
+/// Checks the machines that the arguments name, or the cluster if they name none. Fails if it finds a
+/// problem.
 pub(crate) async fn diagnose<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     options: GlobalOptions<'_>,
@@ -48,27 +52,10 @@ pub(crate) async fn diagnose<'a>(
     // Machines can be checked before there is a cluster.
     let client =
         if checks_cluster || options.context.is_some() { Some(open_client()?) } else { open_client().ok() };
-    let mut members = None;
-    if let Some(client) = client {
-        let fetched = Members::fetch(client).await;
-        if fetched.is_ok() {
-            // Read the state of the proxies before the network test, because its routes start further
-            // proxies.
-            report.proxy = fetch_proxy(client).await;
-        }
-        members = match fetched {
-            Ok(members) if checks_cluster => Some(report.check_cluster(client, members).await?),
-            Ok(members) => Some(members),
-            Err(failure) => {
-                let text = format!(
-                    "{}; check the controllers' machines, and start a majority (docs/disaster.md)",
-                    failure.message
-                );
-                report.add(vec![Finding::problem("the cluster", &text)], None)?;
-                Members::read(client, true).await.ok()
-            }
-        };
-    }
+    let members = match client {
+        Some(client) => report.inspect_cluster(client, checks_cluster).await?,
+        None => None,
+    };
     let members = members.as_ref();
     let controllers = members.map_or_else(|| options.controllers.to_vec(), Members::list_addresses);
     if args.local {
@@ -120,21 +107,46 @@ impl Report {
         Ok(())
     }
 
-    async fn check_cluster(&mut self, client: &Client, members: Members) -> Result<Members> {
+    /// Returns the cluster's controllers and nodes, and checks the cluster if `checks_cluster` is set. If the
+    /// leader does not answer, it reports that, and returns the possibly stale members that any controller
+    /// knows.
+    async fn inspect_cluster(&mut self, client: &Client, checks_cluster: bool) -> Result<Option<Members>> {
+        let members = match Members::fetch(client).await {
+            Ok(members) => members,
+            Err(failure) => {
+                let text = format!(
+                    "{}; check the controllers' machines, and start a majority (docs/disaster.md)",
+                    failure.message
+                );
+                self.add(vec![Finding::problem("the cluster", &text)], None)?;
+                return Ok(Members::read(client, true).await.ok());
+            }
+        };
+        // Read the state of the proxies before the network test, because its routes start further proxies.
+        self.proxy = fetch_proxy(client).await;
+        if checks_cluster {
+            self.check_cluster(client, &members).await?;
+        }
+        Ok(Some(members))
+    }
+
+    /// Checks the members, the registries and the network, and lists the open ports.
+    async fn check_cluster(&mut self, client: &Client, members: &Members) -> Result<()> {
         let success = format!(
             "controllers ({}) and nodes ({}) are healthy",
             members.controllers.len(),
             members.nodes.len()
         );
-        // The other checks already say why there is no list.
+        // Ask for the problems of all stacks. An error is ignored, because the other checks report its cause.
         let problems = list_problems(client, "").await.unwrap_or_default().problems;
-        let mut findings = checks::check_cluster(&members);
+        let mut findings = checks::check_cluster(members);
         findings.extend(problems.iter().filter_map(checks::check_clock));
         self.add(findings, Some(success))?;
         self.check_registries(client).await?;
 
         let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
         if nodes.len() > MAX_TESTED_NODES {
+            // Test the nodes that have joined last.
             nodes.sort_by_key(|node| Reverse(node.joined));
             nodes.truncate(MAX_TESTED_NODES);
         }
@@ -152,20 +164,24 @@ impl Report {
             self.lines.push(line);
         }
 
-        // Users may keep anything in labels.
+        // Add the members to the archive, but without labels, because users may keep secrets in them.
         let mut nodes = members.nodes.clone();
         for node in &mut nodes {
             node.labels.clear();
-            node.description.iter_mut().for_each(|description| description.labels.clear());
+            if let Some(description) = &mut node.description {
+                description.labels.clear();
+            }
         }
         let state = serde_json::json!({"controllers": members.controllers, "nodes": nodes});
         self.files.push(("cluster.json".to_owned(), format!("{state:#}\n")));
-        Ok(members)
+        Ok(())
     }
 
     /// Checks the cluster's own registries, and the registry of the context.
     async fn check_registries(&mut self, client: &Client) -> Result<()> {
         let registries = Registries::fetch(client).await?;
+        // The cluster's own registries are its pull-through cache, and a default registry that needs no
+        // login.
         let own = registries
             .list()
             .filter(|registry| registry.cache || (registry.default && registry.user.is_empty()));
@@ -200,6 +216,7 @@ impl Report {
             Ok(facts) => facts,
             Err(failure) => return self.add(vec![Finding { is_problem: true, text: failure.message }], None),
         };
+        // A machine without a cluster is checked as a future node.
         let roles = if facts.is_member() { facts.list_roles() } else { vec![AGENT] };
         let mut findings = checks::check_system(name, &facts, &roles);
         findings.extend(checks::check_connections(name, &facts, controllers));
@@ -247,22 +264,34 @@ impl Report {
     }
 }
 
-/// Removes what looks like a token, a key, or the password in a URL. The programs log none of these, but they
-/// quote the messages of others.
+/// Removes what looks like a token, a key, or the password in a URL. Wharf's programs log none of these, but
+/// their logs quote the messages of other programs.
 fn hide_secrets(text: &str) -> String {
-    // First hide Wharf's tokens and the credentials in URLs.
-    let hide_word = |word: &str| {
-        // The secrets of tokens and codes contain dashes, so the rule for long words would miss them.
-        if let Some((before, _)) = word.split_once("wharf-token-").or_else(|| word.split_once("wharf-code-"))
-        {
-            return Some(format!("{before}[hidden]{}", &word[word.trim_end().len()..]));
-        }
-        let (scheme, rest) = word.split_once("://")?;
-        Some(format!("{scheme}://[hidden]@{}", rest.rsplit_once('@')?.1))
-    };
     let words = text.split_inclusive(char::is_whitespace);
-    let text: String = words.map(|word| hide_word(word).unwrap_or_else(|| word.to_owned())).collect();
-    // Then hide every long run of letters and digits.
+    let text: String = words.map(|word| hide_credentials(word).unwrap_or_else(|| word.to_owned())).collect();
+    hide_long_words(&text)
+}
+
+/// Returns a word without the token or the URL credentials in it, or `None` if it has neither. The word may
+/// end with white space, which is kept.
+///
+/// ```text
+/// token=wharf-token-a-b   ->  token=[hidden]
+/// s3://ann:secret@host/x  ->  s3://[hidden]@host/x
+/// ```
+fn hide_credentials(word: &str) -> Option<String> {
+    // The secrets of tokens and codes contain dashes, so `hide_long_words` would miss them.
+    if let Some((before, _)) = word.split_once("wharf-token-").or_else(|| word.split_once("wharf-code-")) {
+        let white_space = &word[word.trim_end().len()..];
+        return Some(format!("{before}[hidden]{white_space}"));
+    }
+    let (scheme, rest) = word.split_once("://")?;
+    let (_, host_and_path) = rest.rsplit_once('@')?;
+    Some(format!("{scheme}://[hidden]@{host_and_path}"))
+}
+
+/// Hides every long run of letters and digits.
+fn hide_long_words(text: &str) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric();
     let parts = text.split_inclusive(is_separator).flat_map(|part| {
         let (word, separator) = part.split_at(part.trim_end_matches(is_separator).len());

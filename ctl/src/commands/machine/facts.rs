@@ -40,7 +40,7 @@ pub(super) struct Facts {
     values: Vec<(String, String)>,
     /// Controller, agent and registry.
     pub(super) programs: Vec<Program>,
-    /// Least difference between the machine's clock and the clock of this computer, in seconds.
+    /// Lower bound of the difference between the machine's clock and the clock of this computer, in seconds.
     pub(super) clock_error: u64,
 }
 
@@ -48,11 +48,12 @@ pub(super) struct Facts {
 #[derive(Debug)]
 pub(super) struct Program {
     pub(super) role: &'static str,
-    /// Present if it has joined a cluster. This is the machine's claim; `proof` verifies it.
+    /// Cluster and id from its certificate, if it has joined a cluster. This is only the machine's claim;
+    /// `proof::verify` checks it.
     pub(super) identity: Option<Identity>,
-    /// `ActiveState` of its unit.
+    /// `ActiveState` of its systemd unit.
     pub(super) state: String,
-    /// Identifies its running process, so that a restart can be noticed.
+    /// Id of its running process, so that a restart can be noticed.
     pub(super) process: String,
     /// Path of the program that its unit starts.
     pub(super) path: String,
@@ -72,12 +73,13 @@ impl Program {
 }
 
 impl Facts {
-    /// Asks a machine, which also tries to connect to `controllers`.
+    /// Reads the facts of a machine. The machine also tries to connect to `controllers`, and reports each
+    /// failure as the fact `unreachable`.
     pub(super) async fn read(shell: &Shell, controllers: &[String]) -> Result<Self> {
         Self::call("print_facts", shell, controllers).await
     }
 
-    /// Also asks for the abilities of the kernel, the addresses and the firewall, which takes longer.
+    /// As `read`, but also reads the kernel's features, the addresses and the firewall, which takes longer.
     pub(super) async fn read_all(shell: &Shell, controllers: &[String]) -> Result<Self> {
         Self::call("print_all_facts", shell, controllers).await
     }
@@ -90,13 +92,18 @@ impl Facts {
             .map_err(|problem| Failure::failed(format!("{}: {problem}", shell.name)))
     }
 
-    /// `period` is the time in which the machine has answered, in seconds since the epoch.
+    /// Parses the output of `print_facts`. `period` is the time from the request to the answer by this
+    /// computer's clock, in seconds since the epoch.
     pub(super) fn parse(text: &str, period: &RangeInclusive<u64>) -> anyhow::Result<Self> {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         let values = pairs.map(|(name, value)| (sanitize(name), sanitize(value))).collect();
         let mut facts = Facts { values, ..Facts::default() };
+        // The machine has read its clock within `period`, so only the distance from that period is surely an
+        // error.
         facts.clock_error = facts.get("time").parse().map_or(0, |time: u64| {
-            period.start().saturating_sub(time).max(time.saturating_sub(*period.end()))
+            let behind = period.start().saturating_sub(time);
+            let ahead = time.saturating_sub(*period.end());
+            behind.max(ahead)
         });
         for role in [CONTROLLER, AGENT, REGISTRY] {
             let get = |name: &str| facts.get(&format!("{role}.{name}")).to_owned();
@@ -141,8 +148,8 @@ impl Facts {
         self.values.iter().filter(move |pair| pair.0 == name).map(|pair| pair.1.as_str())
     }
 
-    /// Returns the machine's IPv4 addresses, each with its link. Links to containers and virtual machines are
-    /// left out.
+    /// Returns the machine's IPv4 addresses, each with its link (network interface). The links that Wharf,
+    /// Docker and libvirt create for containers and virtual machines are left out.
     pub(super) fn list_addresses(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
         let is_inner =
             |link: &str| ["wh", "vx", "docker", "br-", "virbr"].iter().any(|name| link.starts_with(name));
@@ -152,7 +159,8 @@ impl Facts {
             .filter_map(|(link, address)| Some((link, address.parse().ok()?)))
     }
 
-    /// Returns the id that a program of this machine has in its cluster.
+    /// Returns the id that a program of this machine has in its cluster, or `None` if the program has not
+    /// joined one.
     pub(super) fn find_id(&self, role: &str) -> Option<&str> {
         let program = self.programs.iter().find(|program| program.role == role)?;
         Some(&program.identity.as_ref()?.id)
@@ -172,10 +180,12 @@ impl Facts {
             .collect()
     }
 
+    /// Returns whether any program of the machine has joined a cluster.
     pub(super) fn is_member(&self) -> bool {
         self.list_clusters().next().is_some()
     }
 
+    /// Returns whether systemd runs the program of `role`, or tries to.
     pub(super) fn is_wanted(&self, role: &str) -> bool {
         self.programs.iter().any(|program| program.role == role && program.is_wanted())
     }
@@ -198,6 +208,7 @@ impl Machine {
 
     /// Logs in to several machines, and fails unless that works for all.
     pub(super) async fn inspect_all(destinations: &[String], controllers: &[String]) -> Result<Vec<Self>> {
+        // The logins are done already. `run_all` only combines their failures into one.
         run_all(Self::inspect_each(destinations, controllers).await.into_iter().map(std::future::ready)).await
     }
 
@@ -213,7 +224,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns whether both are the same computer, perhaps with different names.
+    /// Returns whether both are the same computer, perhaps with different names. It compares the kernel's
+    /// random boot ids.
     pub(super) fn is_same(&self, other: &Machine) -> bool {
         self.facts.get("boot") == other.facts.get("boot")
     }

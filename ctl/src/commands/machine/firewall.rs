@@ -28,7 +28,8 @@ use std::{
 };
 use wharf_proto::v1::ProxyDescription;
 
-/// Stands for any visitor when rules are evaluated. No packet is sent to it.
+/// Source address that stands for anybody on the internet when rules are simulated. It is reserved for
+/// documentation, and no packet is sent to it.
 const VISITOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 99);
 
 /// First packet of a connection to the machine.
@@ -36,6 +37,7 @@ struct Packet<'a> {
     source: IpAddr,
     /// All addresses of the machine.
     destinations: Vec<Ipv4Addr>,
+    /// Network interface at which the packet arrives.
     link: &'a str,
     port: Port,
 }
@@ -46,10 +48,11 @@ pub(super) struct Gaps<'a> {
     facts: &'a Facts,
     /// Address at which other machines reach the machine.
     address: Ipv4Addr,
+    /// Needs that the firewall does not meet.
     pub(super) needs: BTreeSet<Need>,
 }
 
-/// Returns the host of a machine that has joined the cluster.
+/// Returns the addresses, roles and proxy ports of a machine that has joined the cluster.
 pub(super) fn find_host(facts: &Facts, members: &Members, proxy: Option<&ProxyDescription>) -> Option<Host> {
     let host = match (members.find_node(facts), members.find_controller(facts)) {
         (Some(node), _) => Host::of_node(node)?,
@@ -64,10 +67,13 @@ pub(super) fn find_host(facts: &Facts, members: &Members, proxy: Option<&ProxyDe
     Some(Host { roles: facts.list_roles(), web_ports, ..host })
 }
 
-/// Returns what the hosts of `others` and visitors need at a machine. `others` may include the machine.
+/// Returns the ports that a machine must open for the hosts in `others`, for its containers, and for the
+/// visitors of its proxy. `others` may include the machine itself.
 pub(super) fn list_needs(facts: &Facts, host: &Host, others: &[Host]) -> Vec<Need> {
     let others = others.iter().filter(|other| (&other.name, other.address) != (&host.name, host.address));
     let mut needs: Vec<Need> = others.flat_map(|other| other.list_needs(host, find_client(facts))).collect();
+    // Only firewalld needs a rule for containers, because the agent adds its own rules to iptables. That rule
+    // covers all ports, so the port of this need does not matter.
     if host.roles.contains(&AGENT) && facts.has("firewall", "firewalld") {
         needs.push(Need { source: Source::Containers, port: TUNNEL_PORT });
     }
@@ -81,12 +87,13 @@ pub(super) fn list_client_needs(facts: &Facts, host: &Host) -> Vec<Need> {
     find_client(facts).map(|client| host.list_client_needs(client)).unwrap_or_default()
 }
 
+/// Returns the address of this computer as the machine sees it: the source of the SSH connection.
 fn find_client(facts: &Facts) -> Option<IpAddr> {
     facts.get("client").parse().ok().map(|client: IpAddr| client.to_canonical())
 }
 
 /// Warns if the firewall of a machine lacks rules for the cluster's members. `members` is `None` if this
-/// computer does not reach the cluster, which may also be for lack of a rule.
+/// computer does not reach the cluster.
 pub(super) fn check_machine(
     name: &str,
     facts: &Facts,
@@ -101,8 +108,11 @@ pub(super) fn check_machine(
     let host = members.and_then(|members| find_host(facts, members, proxy)).or_else(create_host)?;
     let needs = match members {
         Some(members) => list_needs(facts, &host, &Host::list_members(members)),
+        // This firewall may be the reason why this computer does not reach the cluster. So check only its
+        // first need, which is the controller's port if the machine has a controller.
         None if facts.is_member() => list_client_needs(facts, &host).into_iter().take(1).collect(),
         None => {
+            // Only the controllers' addresses are known, so assume a node at each of them.
             let addresses = controllers.iter().filter_map(|address| address.rsplit_once(':')?.0.parse().ok());
             list_needs(
                 facts,
@@ -149,6 +159,8 @@ impl<'a> Gaps<'a> {
 
     /// Returns a warning with the commands that add the rules.
     fn to_finding(&self) -> Option<Finding> {
+        // `save_rule` is a function of Wharf's script, which the user cannot run. `saving` asks for that step
+        // in words.
         let commands = self.list_commands().into_iter().filter(|words| words[0] != "save_rule");
         let commands: Vec<String> = commands.filter_map(|words| quote_words(&words).ok()).collect();
         let text = format!(
@@ -173,12 +185,13 @@ impl<'a> Gaps<'a> {
             self.list_commands().iter().map(|words| quote_words(words)).collect::<Result<Vec<_>>>()?;
         let words: Vec<&str> = ["run_commands"].into_iter().chain(lines.iter().map(String::as_str)).collect();
         machine.shell.call(&words).await?;
+        // Simulate the rules again, because an earlier rule that denies the packets can override a new one.
         let facts = Facts::read_all(&machine.shell, &[]).await?;
-        let rest = Gaps::find(self.name, &facts, self.address, self.needs.iter().cloned().collect());
+        let remaining = Gaps::find(self.name, &facts, self.address, self.needs.iter().cloned().collect());
         let firewall = self.describe_firewall();
         let describe =
             |rule| format!("{firewall} still does not allow {rule}; remove the rule that denies it");
-        let mut texts: Vec<String> = rest.describe_rules().into_iter().map(describe).collect();
+        let mut texts: Vec<String> = remaining.describe_rules().into_iter().map(describe).collect();
         if facts.has("firewall", "iptables") && facts.find("rule4_file").is_none() {
             texts.push(
                 "its new rules of iptables are lost at a restart; add them to what loads its rules"
@@ -195,7 +208,8 @@ impl<'a> Gaps<'a> {
         }
     }
 
-    /// Returns a text for each group of senders that need the same ports.
+    /// Returns a text for each group of senders that need the same ports, such as "7400/tcp, 7481/udp from
+    /// 10.0.0.2 (b), 10.0.0.3 (c)".
     fn describe_rules(&self) -> Vec<String> {
         let mut groups: Vec<(Vec<Port>, Vec<String>)> = Vec::new();
         let mut texts = Vec::new();
@@ -223,22 +237,25 @@ impl<'a> Gaps<'a> {
 
     fn group_by_source(&self) -> BTreeMap<&Source, Vec<Port>> {
         let mut groups: BTreeMap<&Source, Vec<Port>> = BTreeMap::new();
-        self.needs.iter().for_each(|need| groups.entry(&need.source).or_default().push(need.port));
+        for need in &self.needs {
+            groups.entry(&need.source).or_default().push(need.port);
+        }
         groups
     }
 
     /// Returns the packet with which a need is tested. Packets from private addresses are assumed to arrive
     /// at the link with the machine's cluster address, and all others at the link of the default route.
     fn create_packet(&self, need: &Need) -> Packet<'a> {
-        let default = self.facts.get("default_link");
-        let own = self.facts.list_addresses().find(|(_, address)| *address == self.address);
+        let default_link = self.facts.get("default_link");
+        let cluster_link = self.facts.list_addresses().find(|(_, address)| *address == self.address);
+        let cluster_link = cluster_link.map_or(default_link, |(link, _)| link);
         let (source, link) = match need.source {
             Source::Machine(address, _) | Source::Client(IpAddr::V4(address)) if is_private(address) => {
-                (address.into(), own.map_or(default, |(link, _)| link))
+                (address.into(), cluster_link)
             }
-            Source::Machine(address, _) => (address.into(), default),
-            Source::Client(address) => (address, default),
-            Source::Everybody | Source::Containers => (VISITOR.into(), default),
+            Source::Machine(address, _) => (address.into(), default_link),
+            Source::Client(address) => (address, default_link),
+            Source::Everybody | Source::Containers => (VISITOR.into(), default_link),
         };
         let destinations = self.facts.list_addresses().map(|(_, address)| address).collect();
         Packet { source, destinations, link, port: need.port }
@@ -247,9 +264,11 @@ impl<'a> Gaps<'a> {
     /// Returns the words of the commands that add the rules, both now and for the next start.
     fn list_commands(&self) -> Vec<Vec<String>> {
         let mut commands = Vec::new();
+        // For firewalld, the options of all rules of one zone are collected, and then share their commands.
         let mut zone_options = BTreeMap::<&str, Vec<String>>::new();
         for (source, ports) in self.group_by_source() {
-            // ufw is slow, so a rule has all ports of one protocol.
+            // ufw is slow, so one rule covers all ports of a protocol. These ports share the packet's source,
+            // link and protocol, so the packet for the first port stands for all.
             for ports in ports.chunk_by(|first, second| first.protocol == second.protocol) {
                 let packet = self.create_packet(&Need { source: source.clone(), port: ports[0] });
                 match self.facts.get("firewall") {
@@ -347,12 +366,12 @@ fn quote_words(words: &[String]) -> Result<String> {
     quote(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// `range` is an address, or a subnet with the length of its prefix.
+/// Returns whether `range` contains the address. `range` is an address, or a subnet such as `10.0.0.0/24`.
 fn covers_address(range: &str, address: IpAddr) -> bool {
     range.parse() == Ok(address) || range.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&address))
 }
 
-/// `range` is a number, or two numbers with `-` or `:` between them.
+/// Returns whether `range` contains the port. `range` has the form `80`, `7481-7483` or `7481:7483`.
 fn covers_port(range: &str, port: u16) -> bool {
     let (first, last) = range.split_once([':', '-']).unwrap_or((range, range));
     first.parse().is_ok_and(|first: u16| first <= port) && last.parse().is_ok_and(|last: u16| port <= last)

@@ -1,4 +1,5 @@
-//! `wharf machine command`: prints what adds a machine without SSH.
+//! `wharf machine command`: prints a shell command that installs Wharf on a machine and joins it as a node,
+//! for machines without SSH access. A release is a directory or URL with Wharf's packages and `install.sh`.
 
 use super::{
     facts::AGENT,
@@ -13,7 +14,8 @@ use crate::{
     output::print_line,
 };
 
-/// Only root can write to this directory.
+/// Path of the downloaded script. Only root can write to this directory, so no other user can replace the
+/// script.
 const DOWNLOADED_SCRIPT: &str = "/root/wharf-install.sh";
 
 pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
@@ -30,12 +32,13 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
     } else {
         (String::new(), script.as_str())
     };
-    // Other users of the machine can see arguments, but not variables.
+    // The token is passed in a variable, because other users of the machine can see the arguments of a
+    // process.
     let token = quote(&[&fetch_token(client, AGENT).await?])?;
     let install = quote(&["bash", script, "--from", release, "--join", &controllers])?;
     let command = format!("{download}WHARF_TOKEN={token} {install}");
     if args.cloud_init {
-        // A string of JSON is also one of YAML.
+        // A JSON string is also a valid YAML string, so JSON does the quoting.
         return print_line(&format!("#cloud-config\nruncmd:\n  - {}", serde_json::Value::from(command)));
     }
     eprintln!("Firewalls must admit the new machine: see \"Firewalls\" in docs/machines.md");

@@ -1,4 +1,5 @@
-//! Controllers and nodes of a cluster, and the machines to which they belong.
+//! Lists the controllers and nodes of a cluster, and matches them to machines. A machine's `Facts` are what
+//! it reports about itself, including the cluster and id in each of its certificates.
 
 use super::facts::{AGENT, CONTROLLER, Facts};
 use crate::{
@@ -24,7 +25,8 @@ impl Members {
         Self::read(client, false).await
     }
 
-    /// With `stale`, a controller also answers without a leader.
+    /// Fetches the members. With `stale`, a controller also answers without a leader, perhaps with outdated
+    /// data.
     pub(super) async fn read(client: &Client, stale: bool) -> Result<Self> {
         let request = |kind| GetRequest { stale, ..list_request(kind) };
         Ok(Members {
@@ -34,6 +36,7 @@ impl Members {
         })
     }
 
+    /// Returns the addresses of the controllers.
     pub(super) fn list_addresses(&self) -> Vec<String> {
         self.controllers.iter().map(|controller| controller.address.clone()).collect()
     }
@@ -42,15 +45,15 @@ impl Members {
         self.controllers.iter().filter(|controller| controller.role != "learner").count()
     }
 
-    /// Returns the node of a machine. Ids repeat in other clusters.
+    /// Returns the node of a machine.
     pub(super) fn find_node(&self, facts: &Facts) -> Option<&Node> {
-        self.nodes.iter().find(|node| self.owns(facts) && facts.find_id(AGENT) == Some(&node.id))
+        self.nodes.iter().find(|node| self.is_own_machine(facts) && facts.find_id(AGENT) == Some(&node.id))
     }
 
     pub(super) fn find_controller(&self, facts: &Facts) -> Option<&Controller> {
-        self.controllers
-            .iter()
-            .find(|controller| self.owns(facts) && facts.find_id(CONTROLLER) == Some(&controller.id))
+        self.controllers.iter().find(|controller| {
+            self.is_own_machine(facts) && facts.find_id(CONTROLLER) == Some(&controller.id)
+        })
     }
 
     /// Returns the `ssh` destination for a machine that the user has named. If `word` is the name of a node,
@@ -60,7 +63,9 @@ impl Members {
         node.and_then(|node| node.labels.get(SSH_LABEL)).map_or(word, String::as_str)
     }
 
-    fn owns(&self, facts: &Facts) -> bool {
+    /// Returns whether no program of a machine belongs to another cluster. Ids are only unique within a
+    /// cluster, so a matching id alone proves nothing.
+    fn is_own_machine(&self, facts: &Facts) -> bool {
         facts.list_clusters().all(|cluster| cluster == self.cluster)
     }
 }

@@ -34,7 +34,7 @@ use wharf_proto::v1::{
 /// Stacks of the test have this prefix, and then `RANDOM_DIGITS` hexadecimal digits.
 const STACK_PREFIX: &str = "wharf-probe-";
 const RANDOM_DIGITS: usize = 8;
-/// Nodes keep this small image for the next test, so other content needs another tag.
+/// Name of the test's image. Nodes keep it for the next test, so a change of its content needs a new tag.
 const IMAGE: &str = "localhost/wharf-probe:1";
 /// Time after which the containers of an interrupted test end, and the next test removes its stack.
 const LIFETIME: Duration = Duration::from_secs(900);
@@ -44,7 +44,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const SERVER_PORT: u16 = 8080;
 const OBSERVER_PREFIX: &str = "beside-";
 const PATH: &str = "/usr/local/bin:/usr/bin:/usr/sbin";
-/// Size of the file that needs packets of the full size.
+/// Size of the large test file. Its download needs full-size packets, so it reveals a wrong MTU.
 const LARGE_BYTES: usize = 32 << 10;
 /// Each node connects to this many others on both sides in a ring. With up to five nodes, these are all.
 const NEIGHBOURS: usize = 2;
@@ -78,7 +78,7 @@ impl Outcome {
     }
 }
 
-/// Returns whether the node would start a container with a network.
+/// Returns whether the node would start a container with a network. `trouble` is a fault such as a full disk.
 pub(super) fn can_test(node: &Node) -> bool {
     node.state() == Some(NodeState::Ready)
         && node.availability() == Some(Availability::Active)
@@ -93,15 +93,7 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
     if nodes.is_empty() {
         return Ok(Outcome::default());
     }
-    // Remove the stacks that interrupted tests have left.
-    for stack in into_stacks(client.get(&list_request(Kind::Stack)).await?) {
-        let random = stack.name.strip_prefix(STACK_PREFIX).unwrap_or_default();
-        let is_probe = random.len() == RANDOM_DIGITS && random.chars().all(|c| c.is_ascii_hexdigit());
-        if is_probe && Duration::from_millis(now_millis().saturating_sub(stack.created)) > LIFETIME {
-            // Another test may remove it at the same time.
-            let _ = remove_stack(client, &stack.name).await;
-        }
-    }
+    remove_abandoned_stacks(client).await?;
     let stack = format!("{STACK_PREFIX}{}", &uuid::Uuid::new_v4().simple().to_string()[..RANDOM_DIGITS]);
     let outcome = Probe { client, nodes, stack: &stack }.run().await;
     if let Err(failure) = remove_stack(client, &stack).await
@@ -112,6 +104,20 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
     outcome
 }
 
+/// Removes the stacks that interrupted tests have left.
+async fn remove_abandoned_stacks(client: &Client) -> Result<()> {
+    for stack in into_stacks(client.get(&list_request(Kind::Stack)).await?) {
+        let random = stack.name.strip_prefix(STACK_PREFIX).unwrap_or_default();
+        let is_probe = random.len() == RANDOM_DIGITS && random.chars().all(|c| c.is_ascii_hexdigit());
+        if is_probe && Duration::from_millis(now_millis().saturating_sub(stack.created)) > LIFETIME {
+            // An error is ignored, because another test may remove the stack at the same time.
+            let _ = remove_stack(client, &stack.name).await;
+        }
+    }
+    Ok(())
+}
+
+/// One run of the test.
 struct Probe<'a> {
     client: &'a Client,
     nodes: &'a [&'a Node],
@@ -150,6 +156,7 @@ impl Station<'_> {
 }
 
 impl Probe<'_> {
+    /// Deploys the stack, and runs both rounds of tests.
     async fn run(&self) -> Result<Outcome> {
         let create_image = async || Ok(create_root_file_system()?);
         run_all(self.nodes.iter().map(|node| session::provide_image(self.client, node, IMAGE, create_image)))
@@ -184,16 +191,20 @@ impl Probe<'_> {
         basics: &Basics,
         mut outcome: Outcome,
     ) -> Result<Outcome> {
+        // `resolving` has positions in `stations`. If any connection has failed, the tests that need
+        // connections get empty lists.
         let resolving = &basics.resolving[..];
         let connected = if basics.is_connected { stations } else { &[] };
         let connected_and_resolving = if basics.is_connected { resolving } else { &[] };
+        // Returns the station that is `step` places further in the ring.
         let find_next = |position: usize, step: usize| &stations[(position + step) % stations.len()];
         let test_service = |position: &usize| stations[*position].test_service(find_next(*position, 1));
         let test_port = |position: usize| {
+            // The port is tested through the next node. If possible, the client is on a third node.
             let third = (stations.len() > 2).then(|| find_next(position, 2));
             stations[position].test_port(find_next(position, 1), third)
         };
-        let (names, services, ports, (routes, has_routes)) = tokio::try_join!(
+        let (names, services, ports, routes) = tokio::try_join!(
             run_all(resolving.iter().map(|position| stations[*position].test_other_names())),
             run_all(connected_and_resolving.iter().map(test_service)),
             run_all((0..connected.len()).map(test_port)),
@@ -203,10 +214,11 @@ impl Probe<'_> {
         outcome.findings.extend(names.into_iter().flatten());
         outcome.findings.extend(services.into_iter().flatten());
         outcome.findings.extend(ports.into_iter().flatten());
-        outcome.findings.extend(routes);
-        Ok(Outcome { has_routes, has_builds, ..outcome })
+        outcome.findings.extend(routes.findings);
+        Ok(Outcome { has_routes: routes.has_routes, has_builds, ..outcome })
     }
 
+    /// Returns the station of a node, or a finding that says why its containers cannot be used.
     fn find_station<'a>(
         &'a self,
         node: &'a Node,
@@ -243,38 +255,49 @@ impl Probe<'_> {
         Ok(Station { client: self.client, stack: self.stack, node, server, observer, port })
     }
 
-    /// Tests the proxies that the cluster's settings provide for. Also returns whether there were any.
-    async fn test_routes(&self, stations: &[Station<'_>]) -> Result<(Vec<Finding>, bool)> {
-        let Some(proxy) = fetch_proxy(self.client).await else { return Ok((Vec::new(), false)) };
+    /// Tests the HTTP proxy of each node that should have one, with a request for the next station's route.
+    async fn test_routes(&self, stations: &[Station<'_>]) -> Result<RouteResults> {
+        let Some(proxy) = fetch_proxy(self.client).await else { return Ok(RouteResults::default()) };
         let request = ListRoutesRequest { stack: self.stack.to_owned() };
         let routes = self.client.call_proxy(async |mut api| api.list_routes(request.clone()).await).await?;
-        // A route has no URL if a service has taken the port of the proxies.
+        // If a service has taken the port of the proxies, the routes have no URLs, and there is nothing to
+        // test.
         let is_served = routes.routes.iter().any(|route| !route.urls.is_empty());
-        let port = proxy.settings.get("http-port").and_then(|port| port.parse().ok()).unwrap_or_default();
+        let port: u32 =
+            proxy.settings.get("http-port").and_then(|port| port.parse().ok()).unwrap_or_default();
         let tested = (0..stations.len())
             .filter(|position| is_served && accepts_plain_http(&proxy, stations[*position].node));
-        let results = run_all(tested.map(async |position| {
-            let station = &stations[position];
-            let find_proxy = async || {
-                let nodes = fetch_proxy(self.client).await.unwrap_or_default().nodes;
-                Ok(nodes.into_iter().find(|found| found.name == station.node.name).unwrap_or_default())
-            };
-            let ProxyNode { ports, problem, .. } =
-                retry(find_proxy, |found| found.ports.contains(&port)).await?;
-            if ports.contains(&port) {
-                return station.test_route(&stations[(position + 1) % stations.len()], port).await;
-            }
-            // A closed proxy port only harms clusters with routes, where `wharf status` reports it.
-            let text = format!(
-                "it cannot serve routes, because its proxy does not listen at port {port}: {problem}"
-            );
-            Ok(Some(Finding { is_problem: false, ..station.report(&text) }))
-        }))
-        .await?;
+        let tests = tested.map(|position| {
+            self.test_proxy(&stations[position], &stations[(position + 1) % stations.len()], port)
+        });
+        let results = run_all(tests).await?;
         let has_routes = !results.is_empty() && results.iter().all(Option::is_none);
-        Ok((results.into_iter().flatten().collect(), has_routes))
+        Ok(RouteResults { findings: results.into_iter().flatten().collect(), has_routes })
     }
 
+    /// Waits until the proxy of `station` listens on `port`, and sends a request through it to `target`.
+    async fn test_proxy(
+        &self,
+        station: &Station<'_>,
+        target: &Station<'_>,
+        port: u32,
+    ) -> Result<Option<Finding>> {
+        let find_proxy = async || {
+            let nodes = fetch_proxy(self.client).await.unwrap_or_default().nodes;
+            Ok(nodes.into_iter().find(|found| found.name == station.node.name).unwrap_or_default())
+        };
+        let ProxyNode { ports, problem, .. } = retry(find_proxy, |found| found.ports.contains(&port)).await?;
+        if ports.contains(&port) {
+            return station.test_route(target, port).await;
+        }
+        // This is only a warning: a closed proxy port only harms clusters with routes, where `wharf status`
+        // reports it.
+        let text =
+            format!("it cannot serve routes, because its proxy does not listen at port {port}: {problem}");
+        Ok(Some(Finding { is_problem: false, ..station.report(&text) }))
+    }
+
+    /// Returns a Compose file, as JSON, with a server and an observer for each node.
     fn create_compose_file(&self) -> String {
         let create_service = |node: &Node, first_step: &str| {
             let script = format!(
@@ -292,7 +315,7 @@ impl Probe<'_> {
         for node in self.nodes {
             let mut server = create_service(node, &format!("busybox httpd -p {SERVER_PORT} -h /www"));
             server["ports"] = json!([SERVER_PORT.to_string()]);
-            // Without TLS, no certificate is ordered.
+            // The route is plain HTTP, so that the cluster orders no certificate for it.
             server["x-wharf-route"] = json!(format!("http://{}:{SERVER_PORT}", name_route(node, self.stack)));
             let mut observer = create_service(node, "true");
             observer["network_mode"] = json!("host");
@@ -308,12 +331,21 @@ impl Probe<'_> {
         loop {
             let tasks = into_tasks(self.client.get(&request).await?);
             let settled = tasks.iter().filter(|task| is_started(task) || is_final(task)).count();
+            // Each node has two tasks: its server and its observer.
             if settled >= 2 * self.nodes.len() || Instant::now() > deadline {
                 return Ok(tasks);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Result of the tests of the proxies.
+#[derive(Default)]
+struct RouteResults {
+    findings: Vec<Finding>,
+    /// True if at least one proxy was tested, and all tested proxies have served their route.
+    has_routes: bool,
 }
 
 /// Result of the first round of tests.
@@ -357,8 +389,12 @@ async fn retry<T>(attempt: impl AsyncFn() -> Result<T>, is_good: impl Fn(&T) -> 
     }
 }
 
-/// Returns whether a node runs a proxy while there are routes, and this proxy needs no header of the PROXY
-/// protocol.
+/// Returns whether a node's proxy can be tested with a plain HTTP request:
+///
+/// * The node has the label that the setting `node-label` requires of nodes with a proxy (`KEY` or
+///   `KEY=VALUE`).
+/// * The node is not rootless.
+/// * The proxies expect no header of the PROXY protocol.
 fn accepts_plain_http(proxy: &ProxyDescription, node: &Node) -> bool {
     let read = |name: &str| proxy.settings.get(name).map_or("", String::as_str);
     let has_label = match read("node-label").split_once('=') {
@@ -393,8 +429,8 @@ async fn remove_stack(client: &Client, stack: &str) -> Result<()> {
     client.write(request, |mut api, request| async move { api.remove_stack(request).await }).await.map(drop)
 }
 
-/// Returns the positions of the nodes that connect, each with the position of its target. A single node
-/// connects to itself.
+/// Returns the connections to test, as positions `(from, to)`: each node and its neighbours in the ring, in
+/// both directions. A single node connects to itself.
 fn list_pairs(nodes: usize) -> BTreeSet<(usize, usize)> {
     let ring = (0..nodes).flat_map(|from| (1..=NEIGHBOURS).map(move |step| (from, (from + step) % nodes)));
     ring.flat_map(|(from, to)| [(from, to), (to, from)])

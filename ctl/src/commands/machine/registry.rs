@@ -1,4 +1,5 @@
-//! Starts a registry on the machine of a node.
+//! Starts a replica of the cluster's image registry on the machine of a node, through SSH. `wharf machine
+//! add` uses it for standbys, and `wharf registry replace` for a lost registry.
 
 use super::{
     add::reject_problems,
@@ -39,6 +40,7 @@ impl RegistryMachine {
                 shell.name
             )));
         };
+        // Once any node is labelled as trusted, nodes without that label are no longer trusted.
         if !is_trusted(&node.labels, members.nodes.iter().any(|node| is_labelled_trusted(&node.labels))) {
             return Err(Failure::failed(format!(
                 "{}: its node is not trusted; to change that, run: wharf node label {} {TRUST_LABEL}=true",
@@ -46,7 +48,8 @@ impl RegistryMachine {
                 sanitize(&node.name)
             )));
         }
-        // The machine is going to get a join token.
+        // The machine will get a join token for the registry, so it must first prove that it has this node's
+        // private key.
         proof::verify(shell, facts, AGENT, &client.credentials.get()).await?;
         reject_problems(&checks::check_system(&shell.name, facts, &[REGISTRY]))?;
         Ok(RegistryMachine { host: Host { roles: vec![REGISTRY], ..host }, machine, members })
@@ -62,10 +65,12 @@ impl RegistryMachine {
         [start].into_iter().chain(self.find_gaps().describe_plan()).collect()
     }
 
-    /// Opens the registry's port, and starts it unless it runs. `primary` is the registry to copy.
+    /// Opens the registry's port in the firewall, and starts the registry unless it runs. With `primary`, it
+    /// becomes a standby that copies that registry.
     pub(crate) async fn start_registry(&self, client: &Client, primary: Option<&str>) -> Result<()> {
         let Machine { shell, facts } = &self.machine;
         reject_problems(&self.find_gaps().close(&self.machine).await?)?;
+        // A registry that has joined in an earlier attempt needs no join token.
         let token = if facts.find_id(REGISTRY).is_some() {
             String::new()
         } else {
@@ -79,6 +84,8 @@ impl RegistryMachine {
             .map(drop)
     }
 
+    /// Returns the rules that the machine's firewall lacks, so that the members and this computer reach the
+    /// registry.
     fn find_gaps(&self) -> Gaps<'_> {
         let Machine { shell, facts } = &self.machine;
         let needs = [

@@ -1,4 +1,6 @@
-//! Releases: directories or URLs with packages and their checksums. Brings the right package to a machine.
+//! Chooses the package of Wharf that fits a machine, and copies it there. A release is a directory or URL
+//! with the packages and their checksums, as the script `deploy/package` writes them. `Shell::call` runs a
+//! function of `install.sh` or `actions.sh` on the machine.
 
 use super::shell::Shell;
 use crate::{
@@ -56,7 +58,8 @@ impl Release {
     /// Stores a package on a machine, and verifies it there.
     pub(super) async fn store(&self, shell: &Shell, package: &Package) -> Result<()> {
         let Package { checksum, name, .. } = package;
-        if !shell.call(&["print_package_state", checksum, name]).await?.is_empty() {
+        let is_stored = !shell.call(&["print_package_state", checksum, name]).await?.is_empty();
+        if is_stored {
             return Ok(());
         }
         match self {
@@ -80,13 +83,21 @@ async fn open(directory: &Path, name: &str) -> Result<File> {
 }
 
 impl Package {
-    /// Parses a machine's answer. The machine must not be able to name other files of this computer.
+    /// Parses a machine's answer, `CHECKSUM NAME`. The name has one of these forms:
+    ///
+    /// ```text
+    /// wharf_VERSION_arm64.deb
+    /// wharf-VERSION-1.aarch64.rpm
+    /// wharf-VERSION-x86_64.tar.gz
+    /// ```
     fn parse(line: &str) -> Option<Self> {
         let (checksum, name) = line.trim().split_once(' ')?;
         let debian = || name.strip_prefix("wharf_")?.strip_suffix(".deb")?.rsplit_once('_');
         let archive = || name.strip_prefix("wharf-")?.strip_suffix(".tar.gz")?.rsplit_once('-');
         let rpm = || name.strip_prefix("wharf-")?.strip_suffix(".rpm")?.rsplit_once('-');
         let (version, _) = debian().or_else(rpm).or_else(archive)?;
+        // `store` sends the file with this name to the machine. So the name must have no slash, or the
+        // machine could ask for any file of this computer.
         name.chars().all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c)).then(|| Package {
             checksum: checksum.to_owned(),
             name: name.to_owned(),

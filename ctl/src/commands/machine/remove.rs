@@ -6,7 +6,10 @@
 //! 3. Drain its node, remove its controller, and then remove its node.
 //! 4. Check that the cluster works without the machine, and only then delete the machine's data.
 //!
-//! The machine keeps its identities until the last step, so that a second run finds what is left to do.
+//! The machine keeps its certificates until the last step, so that a second run finds what is left to do.
+//!
+//! `Facts` are what the machine reports about itself, such as the ids in these certificates. `Members` are
+//! the controllers and nodes of the cluster.
 
 use super::{
     POLL_INTERVAL, advise, checks,
@@ -30,7 +33,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_client::rollout::is_final;
 use wharf_cluster::model::NodeState;
-use wharf_proto::v1::{GetRequest, Kind, Node, RemoveControllerRequest, Volume, drained_task::Fate};
+use wharf_proto::v1::{
+    Controller, GetRequest, Kind, Node, RemoveControllerRequest, Volume, drained_task::Fate,
+};
 
 const LOST_ADVICE: &str = "If ssh has another name for the machine, give that one. If the machine is lost, use wharf node rm and \
                            wharf controller rm --force";
@@ -65,24 +70,19 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         losses = list_losses(client, node, args.volumes).await?;
     }
     if let Some(controller) = controller {
-        let remark = if members.count_voters() == 3 && controller.role != "learner" {
-            "; the two others survive no further loss"
-        } else {
-            ""
-        };
-        print_line(&sanitize(&format!(
-            "controller {}: remove, and delete its copy of the state{remark}",
-            controller.name
-        )))?;
+        print_controller_plan(controller, &members)?;
     }
-    let address = node
+    let has_registry = facts.find_id(REGISTRY).is_some();
+    let registry_address = node
         .and_then(|node| node.description.as_ref())
-        .map(|found| format!("{}:{}", found.address, REGISTRY_PORT.number));
-    let address = address.unwrap_or_default();
-    let is_replicated = facts.find_id(REGISTRY).is_some() && has_other_replica(client, &address).await?;
+        .map(|found| format!("{}:{}", found.address, REGISTRY_PORT.number))
+        .unwrap_or_default();
+    let is_replicated = has_registry && has_other_replica(client, &registry_address).await?;
     if is_replicated {
-        print_line(&sanitize(&format!("registry at {address}: stop; another machine has all its images")))?;
-    } else if facts.find_id(REGISTRY).is_some() {
+        print_line(&sanitize(&format!(
+            "registry at {registry_address}: stop; another machine has all its images"
+        )))?;
+    } else if has_registry {
         losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
     }
     print_line(&format!(
@@ -102,34 +102,28 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         // Remove the controller before the node, because the cluster can still refuse that. The controller's
         // process must keep running until it is removed.
         if let Some(controller) = controller {
-            if let Some(reason) =
-                find_refusal(&args.machine, &shell.name, facts, &Members::fetch(client).await?)
-            {
+            // The drain may have taken long, so check the other controllers again.
+            let current_members = Members::fetch(client).await?;
+            if let Some(reason) = find_refusal(&args.machine, &shell.name, facts, &current_members) {
                 return Err(Failure::failed(reason));
             }
-            let request = RemoveControllerRequest {
-                request_id: request_id(),
-                controller: controller.id.clone(),
-                force: true,
-            };
-            client
-                .write(request, |mut api, request| async move { api.remove_controller(request).await })
-                .await?;
-            print_line(&sanitize(&format!("controller {} removed", controller.name)))?;
+            remove_controller(client, controller).await?;
             super::add::addresses::forget_controller(client, controller, &members.nodes)?;
         }
         if let Some(node) = node {
             shell.call(&["stop_programs", AGENT]).await?;
-            node::remove(client, &node.name, true).await?;
+            let force = true;
+            node::remove(client, &node.name, force).await?;
         }
         // Data is only deleted when the others have shown that they work without this machine.
-        let rest = Members::fetch(client).await?;
-        if rest.find_controller(facts).is_some() {
+        let remaining_members = Members::fetch(client).await?;
+        if remaining_members.find_controller(facts).is_some() {
             return Err(Failure::failed("the controller is still a member of the cluster"));
         }
-        if is_replicated && !args.force && !has_other_replica(client, &address).await? {
+        if is_replicated && !args.force && !has_other_replica(client, &registry_address).await? {
             return Err(Failure::failed("no other machine has all images any more; see wharf registry ls"));
         }
+        // This prints a line for each kind of data that it keeps.
         shell.call(&["clean_up", &members.cluster]).await
     };
     let advice = format!("To continue, run this command again with the name {}", shell.name);
@@ -138,19 +132,43 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     print_line(&format!("{} has left the cluster", shell.name))
 }
 
-/// Returns whether the registry at `address` is a replica, and another replica has all images.
+fn print_controller_plan(controller: &Controller, members: &Members) -> Result<()> {
+    let remark = if members.count_voters() == 3 && controller.role != "learner" {
+        "; the two others survive no further loss"
+    } else {
+        ""
+    };
+    print_line(&sanitize(&format!(
+        "controller {}: remove, and delete its copy of the state{remark}",
+        controller.name
+    )))
+}
+
+/// Removes a controller from the cluster. The caller has checked that the other controllers are healthy.
+async fn remove_controller(client: &Client, controller: &Controller) -> Result<()> {
+    let request =
+        RemoveControllerRequest { request_id: request_id(), controller: controller.id.clone(), force: true };
+    client.write(request, |mut api, request| async move { api.remove_controller(request).await }).await?;
+    print_line(&sanitize(&format!("controller {} removed", controller.name)))
+}
+
+/// Returns whether the images survive without the registry at `address`. The cluster's registry must answer,
+/// and `address` must be either a standby, or the primary of a standby that has all images.
 async fn has_other_replica(client: &Client, address: &String) -> Result<bool> {
     for registry in Registries::fetch(client).await?.list() {
-        let is_primary = registry.primary == *address && !registry.standbys.is_empty();
-        if is_primary || registry.standbys.contains(address) || registry.standbys_behind.contains(address) {
+        let is_primary_with_standby = registry.primary == *address && !registry.standbys.is_empty();
+        if is_primary_with_standby
+            || registry.standbys.contains(address)
+            || registry.standbys_behind.contains(address)
+        {
             return Ok(check_registry(client, &registry.host).await.is_ok());
         }
     }
     Ok(false)
 }
 
-/// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name`
-/// the destination of `ssh`.
+/// Returns why the machine must stay, even with `--force`. `word` is the user's name for it (a node or an SSH
+/// destination), and `name` is the SSH destination that was used.
 fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Option<String> {
     if let Some(finding) = checks::check_cluster_id(name, facts, Some(&members.cluster)) {
         return Some(finding.text);
@@ -164,6 +182,7 @@ fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Opt
             "{name}: no package of Wharf is installed there; for other machines, use wharf node rm"
         ));
     }
+    // The remaining reasons only apply to a machine with a controller.
     let controller = members.find_controller(facts)?;
     if controller.role != "learner" && members.count_voters() == 1 {
         return Some(format!(
@@ -174,8 +193,11 @@ fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Opt
     Some(format!("the other controllers must be healthy before one leaves: {}", problem.text))
 }
 
-/// Fails if the node has standalone containers, whose files the clean-up would delete. Also fails if it may
-/// run tasks that nobody can stop: after its removal, their successors would write to the same data.
+/// Fails in two cases:
+///
+/// * The node is not ready, so nobody can stop its tasks. After its removal, their successors would write to
+///   the same data.
+/// * The node has standalone containers, whose files the clean-up would delete.
 async fn check_containers(client: &Client, node: &Node) -> Result<()> {
     let request = GetRequest { node: node.id.clone(), all: true, ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
@@ -188,6 +210,7 @@ async fn check_containers(client: &Client, node: &Node) -> Result<()> {
     }
     let names: Vec<String> = tasks
         .into_iter()
+        // Only the task of a standalone container has `container`.
         .filter(|task| task.container.is_some() && !task.must_stop())
         .map(|task| task.service)
         .collect();
@@ -212,10 +235,13 @@ async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Resul
     let volumes =
         into_volumes(client.get(&GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }).await?);
     let mut losses = Vec::new();
-    for volume in volumes.iter().filter(|volume| {
-        volume.csi.is_none() && !volume.shared && !volume.removing && !is_moved(&volume.name)
-    }) {
-        // With a home elsewhere, data on this node is an old copy. Without any, it may be the only one.
+    // CSI volumes and shared volumes keep their data outside of the node.
+    let is_local = |volume: &Volume| volume.csi.is_none() && !volume.shared;
+    for volume in
+        volumes.iter().filter(|volume| is_local(volume) && !volume.removing && !is_moved(&volume.name))
+    {
+        // A home is a node with the volume's current data. If the volume has homes, other copies are
+        // outdated, and their loss does not matter. If it has none, a copy may be the only data.
         let places = if volume.homes.is_empty() { &volume.copies } else { &volume.homes };
         if places.iter().any(|place| place.node_id == node.id) {
             losses.push(format!(
@@ -224,10 +250,12 @@ async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Resul
             ));
         }
     }
-    let current = into_nodes(
+    // Fetch the node again for its current `directories`: the bind-mounted directories in which tasks keep
+    // data.
+    let refreshed_node = into_nodes(
         client.get(&GetRequest { names: vec![node.id.clone()], ..list_request(Kind::Node) }).await?,
     );
-    for directory in current.iter().flat_map(|node| &node.directories) {
+    for directory in refreshed_node.iter().flat_map(|node| &node.directories) {
         losses.push(format!(
             "directory {} of {1} is left behind; copy it, and run: wharf volume use {1} --node NODE",
             directory.path, directory.slot
@@ -241,6 +269,7 @@ async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Resul
     Ok(losses)
 }
 
+/// Fails if there are losses. With `force`, it only prints them.
 fn accept_losses(losses: &[String], force: bool) -> Result<()> {
     if force || losses.is_empty() {
         return losses.iter().try_for_each(|loss| print_line(&sanitize(loss)));
@@ -257,7 +286,8 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
     if args.volumes {
         Drain { client, node: &node.name, live: false, volumes: true }.move_volumes().await?;
     }
-    // The plan may be old by now, and new data can arrive until the node is drained.
+    // New data can arrive on the node until it is drained, so the checks of the plan are repeated before and
+    // after the drain. The volumes have been moved by now, so any that remain are losses.
     let check_again = async || {
         check_containers(client, node).await?;
         if args.force { Ok(()) } else { accept_losses(&list_losses(client, node, false).await?, false) }

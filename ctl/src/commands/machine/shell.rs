@@ -19,7 +19,8 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-/// Shell functions sent with each call. `only_functions` keeps `install.sh` from starting an installation.
+/// Shell functions sent with each call. The variable `only_functions` keeps `install.sh` from starting an
+/// installation.
 const SCRIPT: &str = concat!(
     "only_functions=1\n",
     include_str!("../../../../deploy/install.sh"),
@@ -60,7 +61,8 @@ pub(super) struct Shell {
     password: OnceCell<String>,
 }
 
-/// Function that runs until this value is dropped, or this process ends.
+/// Shell function that is still running on a machine. It ends when its standard input is closed: by `finish`,
+/// by dropping this value, or by the end of this process.
 pub(super) struct RunningAction {
     pub(super) first_line: String,
     input: ChildStdin,
@@ -89,7 +91,9 @@ impl Shell {
     }
 
     pub(super) fn remote(destination: &str) -> Result<Self> {
-        // A destination may come from the cluster, and ssh inserts it into the commands of its configuration.
+        // A destination may come from a node's label, and ssh inserts it into shell commands of its
+        // configuration, such as `ProxyCommand`. So it must neither have special characters of the shell nor
+        // look like an option.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@:/[]%+".contains(c);
         if destination.is_empty() || destination.starts_with('-') || !destination.chars().all(is_allowed) {
             return Err(Failure::usage(format!(
@@ -115,7 +119,8 @@ impl Shell {
         self.read_output(&output)
     }
 
-    /// Calls a function that reads a file from standard input.
+    /// Calls a function that reads a file from standard input. The file can be sent only once, so this does
+    /// not ask for the password of sudo; an earlier `call` must have done that.
     pub(super) async fn call_with_input(
         &self,
         words: &[&str],
@@ -124,7 +129,7 @@ impl Shell {
         self.read_output(&self.run_as_root(&create_script(words)?, file).await?)
     }
 
-    /// Calls a function, and returns when it has printed a line.
+    /// Calls a function, and returns as soon as it has printed its first line. The function keeps running.
     pub(super) async fn start(&self, words: &[&str]) -> Result<RunningAction> {
         let (command, prefix) = sudo::start_shell(self.password.get());
         let script = prefix + &create_script(words)?;
@@ -166,6 +171,7 @@ impl Shell {
         ))
     }
 
+    /// Returns whether a call has failed because sudo needs a password that the user has not given yet.
     fn lacks_password(&self, output: &Output) -> bool {
         let has_started = String::from_utf8_lossy(&output.stdout).contains(OUTPUT_MARK);
         output.status.code() == Some(sudo::REFUSED) && !has_started && self.password.get().is_none()
@@ -211,6 +217,7 @@ impl Shell {
         let (sent, output) = tokio::join!(send, child.wait_with_output());
         let output = output?;
         if let Some(sockets) = &self.sockets {
+            // Keep the SSH master logged in for the next call.
             self.login.set(UnixStream::connect(sockets.path().join("socket")).ok());
         }
         match sent {
@@ -222,6 +229,8 @@ impl Shell {
         }
     }
 
+    /// Starts a command line in `sh`, through `ssh` or locally. `line` must have no single quote, because it
+    /// is put between single quotes.
     fn spawn(&self, line: &str) -> Result<(Child, ChildStdin)> {
         let program = if self.sockets.is_some() { "ssh" } else { "sh" };
         let mut command = Command::new(program);
@@ -248,6 +257,7 @@ impl Shell {
         }
     }
 
+    /// Returns the failure of a call: a summary, followed by the last lines of the machine's messages.
     fn describe_failure(&self, output: &Output) -> Failure {
         let text = String::from_utf8_lossy(&output.stdout);
         let messages = String::from_utf8_lossy(&output.stderr);
@@ -279,7 +289,9 @@ impl Shell {
     }
 }
 
-/// Returns the script with a call in its last line. bash leaves the input after this line to the function.
+/// Returns the script for a call: all functions, a command that prints `OUTPUT_MARK`, and the call itself.
+/// bash reads its input line by line, so the function can read whatever follows the last line. `exit` is in
+/// the same line, so that bash never runs that input as commands.
 fn create_script(words: &[&str]) -> Result<String> {
     Ok(format!("{SCRIPT}printf %s '{OUTPUT_MARK}'\n{{ {}; exit; }}\n", quote(words)?))
 }
@@ -290,6 +302,7 @@ pub(super) fn quote(words: &[&str]) -> Result<String> {
         .map_err(|error| Failure::usage(format!("invalid argument: {error}")))
 }
 
+/// Formats the output of a machine as quoted lines below a message.
 fn indent<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     lines.map(sanitize).filter(|line| !line.is_empty()).flat_map(|line| ["\n  | ".to_owned(), line]).collect()
 }

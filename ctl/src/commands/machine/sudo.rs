@@ -1,7 +1,9 @@
-//! Becomes root with sudo, and asks for its password.
+//! Provides the shell commands that become root on a machine with sudo, and asks the user for sudo's
+//! password.
 //!
-//! The commands have no single quote, backslash or exclamation mark, so that every login shell can quote
-//! them. The password goes to standard input.
+//! `shell.rs` sends these commands between single quotes to the user's login shell. They have no single
+//! quote, backslash or exclamation mark, so that every kind of shell passes them on unchanged. The password
+//! goes to standard input.
 
 use crate::{
     commands::login::{Echo, prompt},
@@ -12,18 +14,28 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// Exit code of the commands if sudo needs a password, or does not accept it.
 pub(super) const REFUSED: i32 = 77;
-/// Exit code of the commands without the program sudo.
+/// Exit code of the commands if sudo is not installed.
 pub(super) const MISSING: i32 = 78;
 pub(super) const MAX_ATTEMPTS: usize = 3;
-/// Tries the password alone. After a wrong one, sudo would take the lines of a script for further attempts.
+/// Checks a password without running a script. If a script followed a wrong password, sudo would take its
+/// lines for further attempts.
 pub(super) const TRY_PASSWORD: &str = r#"sudo -k -S -p "" true || exit 77"#;
+/// Starts bash as root: directly if the user is root, and otherwise with a sudo that needs no password.
 const WITHOUT_PASSWORD: &str = r#"if [ "$(id -u)" = 0 ]; then exec bash --norc -s; fi; command -v sudo >/dev/null || exit 78; sudo -n true || exit 77; exec sudo -n bash --norc -s"#;
-/// Skips the input up to an empty line. If sudo does not read the password, for example because a hardware
-/// key suffices, the shell must not run it as a command.
+/// Starts bash as root, with the password in the first line of the input and an empty line after it.
+///
+/// The loop discards the input up to that empty line. sudo may leave the password unread, for example because
+/// a hardware key suffices, and bash must not run it as a command.
 const WITH_PASSWORD: &str = r#"exec sudo -k -S -p "" bash --norc -c "while read -ra words && [[ -v words ]]; do :; done; exec bash --norc -s""#;
 
-/// The last machine that has accepted a password, and this password.
-static PREVIOUS: Mutex<Option<(String, String)>> = Mutex::const_new(None);
+/// Password that sudo has accepted on a machine.
+struct AcceptedPassword {
+    machine: String,
+    password: String,
+}
+
+/// The password that was accepted last.
+static PREVIOUS: Mutex<Option<AcceptedPassword>> = Mutex::const_new(None);
 
 /// Returns the command that starts a shell of root, and the input that must precede the shell's script.
 pub(super) fn start_shell(password: Option<&String>) -> (&'static str, String) {
@@ -34,8 +46,9 @@ pub(super) fn can_ask() -> bool {
     stdin().is_terminal()
 }
 
-/// Questions for the password of one machine. Other machines wait until it is dropped.
-pub(super) struct Dialog(MutexGuard<'static, Option<(String, String)>>);
+/// Prompts for the password of one machine. It holds the lock of `PREVIOUS`, so the prompts for other
+/// machines wait until it is dropped.
+pub(super) struct Dialog(MutexGuard<'static, Option<AcceptedPassword>>);
 
 impl Dialog {
     pub(super) async fn begin() -> Self {
@@ -45,16 +58,19 @@ impl Dialog {
     /// Asks for the password of a machine. An empty answer selects the previous machine's password. That
     /// password is never tried automatically, because a machine learns each password that is sent to it.
     pub(super) async fn ask(&self, name: &str) -> Result<String> {
-        let hint = self.0.as_ref().map_or_else(String::new, |(other, _)| format!(" (Enter: as for {other})"));
+        let hint = self
+            .0
+            .as_ref()
+            .map_or_else(String::new, |previous| format!(" (Enter: as for {})", previous.machine));
         let answer = prompt(&format!("Password of sudo for {name}{hint}: "), Echo::Hidden).await?;
         match &*self.0 {
-            Some((_, previous)) if answer.is_empty() => Ok(previous.clone()),
+            Some(previous) if answer.is_empty() => Ok(previous.password.clone()),
             _ => Ok(answer),
         }
     }
 
     pub(super) fn remember(&mut self, name: &str, password: &str) {
-        *self.0 = Some((name.to_owned(), password.to_owned()));
+        *self.0 = Some(AcceptedPassword { machine: name.to_owned(), password: password.to_owned() });
     }
 }
 

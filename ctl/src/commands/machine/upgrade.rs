@@ -5,6 +5,9 @@
 //! 3. Install the programs, and restart controllers and agents. The controllers keep the feature level, so
 //!    the previous version can still read all data, and the user can go back.
 //! 4. Finish: restart the controllers so that the level can rise, and the registries. This cannot be undone.
+//!
+//! A release is a directory or URL with Wharf's packages. `shell.call` runs a function of `actions.sh` on a
+//! machine, and `facts` are what the machine has reported about itself.
 
 mod health;
 mod plan;
@@ -41,14 +44,18 @@ pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
     let release = Release::new(&args.from);
     let (_lock, steps) =
         prepare(client, args, &release).await.map_err(|failure| advise(failure, UNCHANGED))?;
+    // `prepare` has checked that all machines get the same version.
     let version = steps.first().map_or("", |step| &step.package.version);
     let restarting: Vec<&Step> = steps.iter().filter(|step| step.work.restarts).collect();
     let finishing: Vec<&Step> = steps.iter().filter(|step| step.work.finishes && !args.no_finish).collect();
     let Some(first) = restarting.first().or(finishing.first()) else {
         return print_line(&format!("nothing to do: the machines run version {version}"));
     };
+    // Check the controllers' health as before the first restart, so that an unhealthy cluster fails before
+    // the plan is printed.
     let members = health::wait_for_others(client, &first.machine.facts).await;
     let members = members.map_err(|failure| advise(failure, UNCHANGED))?;
+    // The cluster's current feature level, at which the new controllers are held until step 4.
     let level = members
         .controllers
         .iter()
@@ -112,20 +119,24 @@ async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(
     Ok((lock, steps))
 }
 
-/// Logs in to the machines of all members, except the skipped ones.
+/// Logs in to the machines of all members, except the skipped ones. The destinations come from `--ssh`, and
+/// for the remaining nodes from their label `wharf.ssh`.
+///
+/// # Errors
+/// If a login fails, a machine is no member of this cluster, or the machine of a member is not found.
 async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>> {
     if let Some(unknown) = args.skip.iter().find(|name| members.nodes.iter().all(|node| node.name != **name))
     {
         return Err(Failure::not_found(format!("--skip: there is no node {unknown}")));
     }
-    let list_missing = |machines: &[Machine]| -> Vec<&Node> {
+    let list_missing_nodes = |machines: &[Machine]| -> Vec<&Node> {
         let is_found =
             |node: &Node| machines.iter().any(|machine| members.find_node(&machine.facts) == Some(node));
         members.nodes.iter().filter(|node| !args.skip.contains(&node.name) && !is_found(node)).collect()
     };
     let mut found = Machine::inspect_all(&args.ssh, &[]).await?;
     let labelled: Vec<String> =
-        list_missing(&found).iter().filter_map(|node| node.labels.get(SSH_LABEL).cloned()).collect();
+        list_missing_nodes(&found).iter().filter_map(|node| node.labels.get(SSH_LABEL).cloned()).collect();
     let advice =
         "To reach a machine differently, use --ssh USER@HOST. To leave out its node, use --skip NODE";
     found.extend(Machine::inspect_all(&labelled, &[]).await.map_err(|failure| advise(failure, advice))?);
@@ -145,12 +156,13 @@ async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>
             machines.push(machine);
         }
     }
-    let controllers = members.controllers.iter().filter(|controller| {
+    let missing_controllers = members.controllers.iter().filter(|controller| {
         machines.iter().all(|machine| machine.facts.find_id(CONTROLLER) != Some(&controller.id))
     });
-    let missing = controllers.map(|controller| format!("controller {}", controller.name));
-    let missing: Vec<String> =
-        missing.chain(list_missing(&machines).iter().map(|node| format!("node {}", node.name))).collect();
+    let missing = missing_controllers.map(|controller| format!("controller {}", controller.name));
+    let missing: Vec<String> = missing
+        .chain(list_missing_nodes(&machines).iter().map(|node| format!("node {}", node.name)))
+        .collect();
     if !missing.is_empty() {
         return Err(Failure::usage(sanitize(&format!(
             "the machines of these members are unknown or skipped: {}; name each with --ssh USER@HOST. Only nodes without a \
@@ -182,6 +194,7 @@ async fn plan_step(machine: Machine, release: &Release) -> Result<Step> {
 fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Upgrade) -> Result<()> {
     print_line(&format!("back up the cluster in {}", args.backup_dir.display()))?;
     for Step { machine: Machine { shell, facts }, package, work } in restarting {
+        // The registry is only restarted in the last step.
         let programs =
             facts.programs.iter().filter(|program| program.role != REGISTRY && program.is_wanted());
         let restarts = programs.map(|program| format!("restart its {}", program.role));
@@ -208,10 +221,11 @@ fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Up
 }
 
 impl Step {
-    /// Fails if an earlier attempt has left an agent that runs, but does not work. The other nodes must not
-    /// get its version.
+    /// Fails if an earlier attempt has upgraded this machine's agent, and its node is not ready although the
+    /// agent runs. The new version may be the cause, so the other nodes must not get it.
     fn check_upgraded_node(&self, members: &Members) -> Result<()> {
         let Machine { shell, facts } = &self.machine;
+        // Only the last step is left, so the agent already runs the new version.
         let is_upgraded = self.work.finishes && !self.work.restarts && facts.is_wanted(AGENT);
         match members.find_node(facts) {
             Some(node) if is_upgraded && node.state() != Some(NodeState::Ready) => {
@@ -232,8 +246,10 @@ impl Step {
     }
 }
 
+/// Runs the last step on each machine. It only restarts controllers and registries, so other machines need no
+/// health checks.
 async fn finish(client: &Client, mut steps: Vec<&Step>) -> Result<()> {
-    // The leader may have changed.
+    // The leader may have changed during the restarts, so the order is computed again.
     let members = Members::fetch(client).await?;
     steps.sort_by_key(|step| plan::rank(&step.machine.facts, &members));
     for Step { machine, .. } in steps {

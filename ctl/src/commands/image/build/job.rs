@@ -1,4 +1,5 @@
-//! Build jobs: reads the Dockerfile and the contexts, and creates the request for the node.
+//! A `Job` holds the parameters of one image build. It reads the Dockerfile and the build contexts on this
+//! machine, and creates the request for the node that builds.
 
 use super::super::registry;
 use crate::{
@@ -75,6 +76,14 @@ pub(super) struct LoadedDockerfile {
     pub(super) registries: BTreeSet<String>,
 }
 
+/// Dockerfile with the graph of its stages.
+struct ParsedDockerfile {
+    text: String,
+    /// Name for error messages.
+    name: String,
+    graph: BuildGraph,
+}
+
 /// Parameters of a build.
 #[derive(Clone)]
 pub struct Job {
@@ -118,29 +127,33 @@ pub struct Job {
 }
 
 impl Job {
-    /// Finds the images of the build that have no registry in their names and exist in the registry of the
-    /// client's context (see `wharf context`). Adds these images as named build contexts, which replace the
-    /// names in the Dockerfile. All other names refer to the default registry.
+    /// Makes the build use images from the user's own registry (set with `wharf context`), where possible.
+    ///
+    /// The node looks for an image without a registry, as in `FROM base`, in the cluster's default registry.
+    /// If the user's registry has that image, this function adds the named build context
+    /// `base=REGISTRY/base`, which overrides the name in the Dockerfile.
     pub(super) async fn resolve_images(&mut self, client: &Client) -> Result<()> {
-        let (_, _, graph) = self.create_graph()?;
+        let ParsedDockerfile { graph, .. } = self.parse_dockerfile()?;
         for image in graph.list_images() {
-            let Some(in_context) = self.registries.name_in_context(client, &image) else { continue };
-            if self.registries.resolve_image(client, &image).await? != in_context {
+            let Some(in_user_registry) = self.registries.name_in_context(client, &image) else { continue };
+            let exists = self.registries.resolve_image(client, &image).await? == in_user_registry;
+            if !exists {
                 continue;
             }
+            // The user's named contexts can refer to the image too.
             for source in self.contexts.values_mut() {
                 if matches!(source, ContextSource::Image(given) if *given == image) {
-                    *source = ContextSource::Image(in_context.clone());
+                    *source = ContextSource::Image(in_user_registry.clone());
                 }
             }
-            // A context with the name of a stage would replace this stage.
+            // The new context would also replace a stage with the same name, so such a stage is an error.
             let name = image.strip_suffix(":latest").unwrap_or(&image);
             if graph.stages.iter().any(|stage| stage.label.eq_ignore_ascii_case(name)) {
                 return Err(Failure::failed(format!(
-                    "a stage and the image {in_context} are both called {name}: rename the stage, or write the image with its registry"
+                    "a stage and the image {in_user_registry} are both called {name}: rename the stage, or write the image with its registry"
                 )));
             }
-            self.contexts.entry(image).or_insert(ContextSource::Image(in_context));
+            self.contexts.entry(image).or_insert(ContextSource::Image(in_user_registry));
         }
         Ok(())
     }
@@ -155,7 +168,7 @@ impl Job {
     /// Loads the Dockerfile, and finds the registries that the build needs. Errors contain the file name and
     /// line.
     pub(super) fn load_dockerfile(&self) -> Result<LoadedDockerfile> {
-        let (text, name, graph) = self.create_graph()?;
+        let ParsedDockerfile { text, name, graph } = self.parse_dockerfile()?;
         let other_images = self.names.iter().chain(&self.cache_from).chain(&self.cache_to);
         let used_images = graph.list_images();
         let images = used_images.iter().chain(other_images).map(String::as_str);
@@ -166,9 +179,8 @@ impl Job {
         Ok(LoadedDockerfile { text, name, registries })
     }
 
-    /// Parses the Dockerfile and creates the graph of the build. Returns the text of the Dockerfile, its name
-    /// and the graph.
-    fn create_graph(&self) -> Result<(String, String, BuildGraph)> {
+    /// Reads and parses the Dockerfile, and creates the graph of the build.
+    fn parse_dockerfile(&self) -> Result<ParsedDockerfile> {
         let (text, name) = match &self.dockerfile {
             Dockerfile::Text { text, name } => (text.clone(), name.clone()),
             Dockerfile::File(path) => {
@@ -180,13 +192,14 @@ impl Job {
         let options = GraphOptions {
             args: self.args.clone(),
             target: self.target.clone(),
-            // The node creates the graph of the other platforms, which have the same stages.
+            // All platforms have the same stages, so the first one suffices here. The node creates the graphs
+            // of the others.
             platform: self.platforms.first().cloned().unwrap_or_else(Platform::host),
             build_platform: Platform::host(),
             contexts: self.context_kinds(),
         };
         let graph = BuildGraph::new(&file, &options).map_err(|error| dockerfile_error(&name, &error))?;
-        Ok((text, name, graph))
+        Ok(ParsedDockerfile { text, name, graph })
     }
 
     /// Returns the named contexts in the form that the node needs.
@@ -264,8 +277,8 @@ pub(super) fn dockerfile_error(name: &str, error: &DockerfileError) -> Failure {
     Failure::failed(format!("{name}:{}: {}", error.line, error.message))
 }
 
-/// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over the ignore
-/// file of the context.
+/// Lists the files of a local context. `name` is `None` for the main context. An ignore file next to
+/// `dockerfile` has precedence over the ignore file of the context.
 fn scan_directory(name: Option<String>, root: &Path, dockerfile: &Path) -> Result<ContextFiles> {
     let failed = |error: anyhow::Error| Failure::failed(error.to_string());
     let root = root.canonicalize().map_err(|error| {
@@ -282,7 +295,8 @@ fn scan_directory(name: Option<String>, root: &Path, dockerfile: &Path) -> Resul
     Ok(ContextFiles { name, root, manifest: found.manifest })
 }
 
-/// Returns the path of the file that caches the digests of a context's files.
+/// Returns the path of the file that caches the digests of a context's files. `context` is the digest of the
+/// context's path.
 fn cache_file(context: &Digest) -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache")))?;

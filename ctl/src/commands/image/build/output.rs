@@ -37,6 +37,7 @@ pub(super) fn parse(text: Option<&str>) -> Result<Output> {
 
 /// Writer for the archive that the node sends. It runs on a separate thread.
 pub(super) struct OutputWriter {
+    /// `None` marks the end of the archive.
     chunks: mpsc::Sender<Option<Bytes>>,
     writer: JoinHandle<std::io::Result<()>>,
 }
@@ -62,7 +63,7 @@ impl OutputWriter {
 
     /// Waits until everything is written. Without this call, the output is incomplete.
     pub(super) async fn finish(self) -> Result<()> {
-        // Fails if the writer has ended, whose result follows.
+        // Sending fails if the writer has already ended. Its result is read below.
         let _ = self.chunks.send(None).await;
         let written = self.writer.await?;
         written.map_err(|error| Failure::failed(format!("cannot write the build output: {error}")))

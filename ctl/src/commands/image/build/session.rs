@@ -59,6 +59,8 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
     let agents =
         LocalSshAgents::open(&job.ssh, default_ssh_agent.as_deref()).await.map_err(Failure::failed)?;
     let request = job.create_request(dockerfile, agents.ids())?;
+    // The handler passes the node's requests to the connections, and the upload task sends the SSH agents'
+    // replies.
     let (ssh_agent_connections, ssh_agent_messages) = agents.serve();
     let platforms: Vec<String> = job.platforms.iter().map(ToString::to_string).collect();
     let build = Build {
@@ -69,6 +71,7 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
     };
     let interaction = Interaction { target: job.node.clone(), what: Some(What::Build(build)) };
     let (sender, mut frames) = interact::open_session(client, interaction).await?.split();
+    // Carries the digests that the node lacks from the handler to the upload task.
     let (missing_sender, missing_receiver) = mpsc::channel(1);
     let upload = Upload {
         sender,
@@ -93,12 +96,13 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
     };
     let received = tokio::select! {
         received = receive_messages(&mut frames, &mut handler, &dockerfile_name) => received,
-        // The node would wait for the rest of the files.
+        // Give up if the upload fails, because the node would keep waiting for the rest of the files.
         Some(failure) = &mut upload_error => return Err(failure),
     };
     if let Err(failure) = received {
-        // If the upload has failed, for example because a file is unreadable, that error is the cause. The
-        // upload may still wait for the list of missing files, whose sender is closed here.
+        // The build has failed. If the upload has failed too, for example because a file is unreadable, that
+        // is the cause, so it is reported instead. Dropping the handler closes `missing_sender`, which wakes
+        // an upload that still waits for the missing digests.
         drop(handler);
         let upload_failure = tokio::time::timeout(UPLOAD_ERROR_TIMEOUT, upload_error).await;
         return Err(upload_failure.ok().flatten().unwrap_or(failure));
@@ -133,12 +137,13 @@ async fn receive_messages(
 fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
     let line = Cause::read(status).line.and_then(|line| line.try_into().ok());
     let Some(line) = line.or_else(|| find_line_by_old_text(status)) else { return status.clone().into() };
+    // Remove the prefix "line 3: ", because `dockerfile_error` adds "Dockerfile:3: ".
     let message = status.message().strip_prefix(&DockerfileError::new(line, "").to_string());
     dockerfile_error(dockerfile_name, &DockerfileError::new(line, message.unwrap_or(status.message())))
 }
 
-/// Returns the line in an error that a node or controller from before feature level 6 has sent without a
-/// cause.
+/// Returns the line number from a message such as "line 3: unknown instruction". Before feature level 6,
+/// nodes and controllers send it only in this form, and not in the error's structured `Cause`.
 fn find_line_by_old_text(status: &Status) -> Option<usize> {
     let (line, _) = status.message().strip_prefix("line ")?.split_once(": ")?;
     if status.code() == Code::InvalidArgument { line.parse().ok() } else { None }

@@ -2,7 +2,7 @@
 //!
 //! A cloud machine often knows only its private address, while the user reaches it at a public one: its
 //! *outer* address. `ssh` knows that address. It is stored in a label of the machine's node, and, for
-//! controllers, in the user's context and in the controllers' certificates.
+//! controllers, in their certificates and in the user's context (the stored connection to the cluster).
 
 use crate::{
     client::{Client, request_id},
@@ -25,9 +25,11 @@ pub(super) async fn label_nodes(client: &Client, machines: &[Machine]) -> Result
     let members = Members::fetch(client).await?;
     for Machine { shell, facts, .. } in machines {
         let Some(node) = members.find_node(facts) else { continue };
+        // `parse_remote_host` rejects a loopback host, such as the end of a forwarded port.
         let Some(host) = shell.find_host().await.and_then(|host| parse_remote_host(&host)) else { continue };
-        let own = node.description.as_ref().map(|description| &description.address);
-        if node.labels.get(HOST_LABEL).or(own) == Some(&host) {
+        let own_address = node.description.as_ref().map(|description| &description.address);
+        let known_host = node.labels.get(HOST_LABEL).or(own_address);
+        if known_host == Some(&host) {
             continue;
         }
         let set = [(HOST_LABEL.to_owned(), host)].into();
@@ -38,15 +40,18 @@ pub(super) async fn label_nodes(client: &Client, machines: &[Machine]) -> Result
     Ok(())
 }
 
-/// Returns the address of a controller by the label of its machine's node.
+/// Returns the outer address of a controller: the host in the label of the node on the same machine, with the
+/// controller's port. Returns `None` without such a label, or if the result is the controller's own address.
 fn find_outer_address(controller: &Controller, nodes: &[Node]) -> Option<String> {
     let host = nodes.iter().find(|node| shares_machine(node, controller))?.labels.get(HOST_LABEL)?;
     let (_, port) = controller.address.rsplit_once(':')?;
     Some(format_address(&parse_remote_host(host)?, port)).filter(|address| *address != controller.address)
 }
 
-/// Stores all addresses of the controllers in the context, beginning with the addresses that work. Also adds
-/// them to the controllers' certificates, which users who are not admins could not do for `docker`.
+/// Stores all addresses of the controllers in the context, beginning with the addresses that work.
+///
+/// It also adds the outer addresses to the controllers' certificates, because `docker` requires that. Only an
+/// admin may add them, so non-admin users could not do it later.
 pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     let members = Members::fetch(client).await?;
     let find_outer = |controller| find_outer_address(controller, &members.nodes);
@@ -63,8 +68,9 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     }
     update_context(client, |contexts, name| {
         let reported = members.list_addresses();
-        // Otherwise, the next command could take the other addresses for the addresses of removed
-        // controllers.
+        // Record which addresses the cluster itself reports. Without this record, the next command could take
+        // the outer addresses for those of removed controllers, and drop them (`merge_addresses` in
+        // `context_updates.rs`).
         contexts.save_reported_addresses(name, &reported)?;
         let mut context = contexts.load(name)?;
         let known = std::mem::take(&mut context.addresses);
@@ -77,8 +83,8 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     })
 }
 
-/// Removes the outer address of a removed controller from the context. The cluster never reports that
-/// address, so it would stay.
+/// Removes the outer address of a removed controller from the context. The automatic updates of the context
+/// only drop addresses that the cluster has once reported, so they would keep this one.
 pub(in crate::commands::machine) fn forget_controller(
     client: &Client,
     controller: &Controller,
@@ -92,7 +98,8 @@ pub(in crate::commands::machine) fn forget_controller(
     })
 }
 
-/// Changes the client's context. A login through the environment has none.
+/// Changes the client's context. Does nothing if the client has logged in through environment variables,
+/// because it then has no stored context.
 fn update_context(
     client: &Client,
     update: impl FnOnce(&Contexts, &str) -> wharf_client::Result<()>,

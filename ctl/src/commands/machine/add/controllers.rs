@@ -3,6 +3,9 @@
 //! With `--controllers N`, too few suitable machines are an error. Without it, the command offers three
 //! controllers as soon as the cluster has three nodes. Either all missing controllers are started or none.
 //! Only machines that the command names get a controller, because a controller holds the keys of the cluster.
+//!
+//! `Facts` are what a machine reports about itself. `Facts::find_id` returns the id of its agent or
+//! controller if that program has joined a cluster.
 
 use super::{Addition, addresses, reject_problems};
 use crate::{
@@ -27,33 +30,39 @@ use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 /// Smallest number of controllers that survives the loss of one.
 const DEFAULT_CONTROLLERS: usize = 3;
 
-/// Returns the line of the plan about controllers, if more are to come.
+/// Returns the line of the plan about new controllers, or `None` if none will be started or offered.
+/// `members` is `None` if the first machine creates the cluster.
+///
+/// # Errors
+/// If `--controllers` asks for more controllers than the named machines can provide.
 pub(super) fn describe_plan(
     args: &AddMachines,
     additions: &[Addition],
     members: Option<&Members>,
 ) -> Result<Option<String>> {
     let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
-    let (nodes, controllers) =
-        members.map_or((0, 1), |members| (members.nodes.len(), members.controllers.len()));
-    let is_new = |addition: &&Addition| members.is_none() || addition.machine.facts.find_id(AGENT).is_none();
-    let nodes = nodes + additions.iter().filter(is_new).count();
-    // The first machine of a new cluster gets its controller in any case.
-    let machines = additions.iter().skip(usize::from(members.is_none())).map(|addition| &addition.machine);
-    let candidates = machines.filter(|machine| machine.facts.find_id(CONTROLLER).is_none());
-    let candidates: Vec<&str> = candidates.map(|machine| machine.shell.name.as_str()).collect();
-    let missing = target_count.saturating_sub(controllers);
-    let names = candidates.join(", ");
-    let place = if candidates.len() == missing { names } else { format!("{missing} of {names}") };
+    let creates_cluster = members.is_none();
+    // A new cluster starts with one controller, on the first machine. So that machine is no candidate.
+    let controller_count = members.map_or(1, |members| members.controllers.len());
+    let missing = target_count.saturating_sub(controller_count);
     if missing == 0 {
         return Ok(None);
     }
+    let machines = additions.iter().skip(usize::from(creates_cluster)).map(|addition| &addition.machine);
+    let candidates = machines.filter(|machine| machine.facts.find_id(CONTROLLER).is_none());
+    let candidates: Vec<&str> = candidates.map(|machine| machine.shell.name.as_str()).collect();
+
+    let adds_node = |addition: &&Addition| creates_cluster || addition.machine.facts.find_id(AGENT).is_none();
+    let node_count =
+        members.map_or(0, |members| members.nodes.len()) + additions.iter().filter(adds_node).count();
+    let names = candidates.join(", ");
+    let place = if candidates.len() == missing { names } else { format!("{missing} of {names}") };
     match args.controllers {
         Some(_) if candidates.len() < missing => Err(Failure::usage(format!(
             "{target_count} controllers need {missing} more machines; name them in this command, also those that have joined already"
         ))),
         Some(_) => Ok(Some(format!("then: start controllers on {place}, so that there are {target_count}"))),
-        None if nodes < target_count || candidates.len() < missing => Ok(None),
+        None if node_count < target_count || candidates.len() < missing => Ok(None),
         None => Ok(Some(format!(
             "then: offer to run {target_count} controllers, the new ones on {place} (--yes accepts that, --controllers 1 declines it)"
         ))),
@@ -68,22 +77,24 @@ pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: 
     addresses::save_controllers(client).await
 }
 
-/// Starts the controllers that are missing.
+/// Starts the controllers that are missing, if enough machines are suitable and the user agrees.
 async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
     let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
     let members = Members::fetch(client).await?;
-    // An earlier attempt may have stopped while a controller was joining.
-    for machine in added.iter().filter(|machine| {
-        members.find_controller(&machine.facts).is_some_and(|found| found.role == "learner")
-    }) {
-        join(client, machine).await?;
+    // A learner may be left from an earlier attempt that stopped while the controller was joining. Finish
+    // that join.
+    for machine in &added {
+        if members.find_controller(&machine.facts).is_some_and(|found| found.role == "learner") {
+            join(client, machine).await?;
+        }
     }
     let missing = target_count.saturating_sub(members.controllers.len());
     if missing == 0 || (args.controllers.is_none() && members.nodes.len() < target_count) {
         return Ok(());
     }
     let chosen = choose(&members, added, missing).await?;
-    // Two controllers are worse than one: the loss of either stops the cluster.
+    // Start all missing controllers or none. Two are worse than one, because the loss of either stops the
+    // cluster.
     if chosen.len() < missing {
         let text = format!(
             "no controller was added; for {target_count} of them, name {missing} suitable machines: wharf machine add --controllers \
@@ -106,6 +117,8 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
             "to add them later, repeat this command with --controllers {target_count}"
         ));
     }
+    // Add the firewall rules, and check that the existing controllers are healthy before the membership
+    // changes.
     let warnings = run_all(gaps.iter().map(|(machine, gaps)| gaps.close(machine))).await?;
     reject_problems(&warnings.into_iter().flatten().collect::<Vec<_>>())?;
     reject_problems(&checks::check_controllers(&Members::fetch(client).await?, None))?;
@@ -133,7 +146,8 @@ async fn choose(members: &Members, added: Vec<Machine>, count: usize) -> Result<
     Ok(chosen)
 }
 
-/// Returns the rules that the firewall of a node lacks for a controller.
+/// Returns the rules that the firewall of a node lacks for a controller: for the other members, and for this
+/// computer.
 fn find_gaps<'a>(Machine { shell, facts }: &'a Machine, members: &Members) -> Option<Gaps<'a>> {
     let host = Host { roles: vec![CONTROLLER], ..firewall::find_host(facts, members, None)? };
     let needs = [
@@ -166,7 +180,8 @@ fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String>
         .map(|finding| finding.text)
 }
 
-/// Starts a controller at the address of the machine's node, and waits until it votes.
+/// Starts a controller at the address of the machine's node, and waits until it votes. If the controller has
+/// joined already, it needs no join token.
 async fn join(client: &Client, Machine { shell, facts }: &Machine) -> Result<()> {
     let members = Members::fetch(client).await?;
     let description = members.find_node(facts).and_then(|node| node.description.as_ref());
@@ -181,6 +196,7 @@ async fn join(client: &Client, Machine { shell, facts }: &Machine) -> Result<()>
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match Members::fetch(client).await?.find_controller(&facts) {
+            // A demoted controller stays a learner on purpose, so there is nothing to wait for.
             Some(controller) if controller.demoted => return Ok(()),
             Some(controller) if controller.role != "learner" => {
                 return print_line(&sanitize(&format!(

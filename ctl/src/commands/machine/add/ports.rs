@@ -51,36 +51,48 @@ const OPEN_ADVICE: &str =
 pub(super) struct PortPlan<'a> {
     /// The named machines, and then the existing ones.
     parties: Vec<Party<'a>>,
-    /// Number of parties that the command names.
+    /// Number of parties that the command names. They are at the start of `parties`.
     named: usize,
-    /// Addresses of the existing controllers.
+    /// Addresses of the existing controllers; empty if the first machine creates the cluster.
     controllers: Vec<String>,
 }
 
 /// Machine that takes part in the plan, with the rules that its firewall lacks.
 struct Party<'a> {
     machine: &'a Machine,
+    /// Addresses and roles of the machine, from which the needed ports follow.
     host: Host,
     gaps: Gaps<'a>,
 }
 
-/// Port of `target` that `source` uses. Both are positions in the plan.
+/// Port of `target` that `source` uses. Both are indexes of `PortPlan::parties`.
 struct Path {
     source: usize,
     target: usize,
     port: Port,
 }
 
-/// Ports that a round of probes covers.
+/// One of the two rounds of probes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Selection {
-    /// The machines' own firewalls allow them already.
+enum Round {
+    /// Probes the ports that the machines' own firewalls allow already.
     Allowed,
-    /// The plan has opened them.
+    /// Probes the ports that the plan has opened.
     Opened,
 }
 
-/// Logs in to the machines of the existing nodes if a new one joins, because their firewalls must admit it.
+impl Round {
+    /// Returns whether this round probes a port. `needs_rule` is true if the plan adds a rule for the port.
+    fn covers(self, needs_rule: bool) -> bool {
+        match self {
+            Round::Allowed => !needs_rule,
+            Round::Opened => needs_rule,
+        }
+    }
+}
+
+/// Logs in to the machines of the existing nodes if a new node joins, because their firewalls must admit it.
+/// Nodes without an SSH destination in their labels are skipped. A failed login only causes a warning.
 pub(super) async fn inspect_members(additions: &[Addition], members: Option<&Members>) -> Vec<Machine> {
     let has_new = additions.iter().any(|addition| addition.machine.facts.find_id(AGENT).is_none());
     let Some(members) = members else { return Vec::new() };
@@ -110,32 +122,38 @@ pub(super) async fn inspect_members(additions: &[Addition], members: Option<&Mem
 }
 
 impl<'a> PortPlan<'a> {
-    /// `members` is `None` if the first machine creates the cluster.
+    /// Finds the rules that the firewall of each machine lacks. A named machine must admit all members, the
+    /// new machines and this computer. An existing machine only has to admit the new machines.
+    ///
+    /// `members` is `None` if the first machine creates the cluster. `proxy` has the ports of the cluster's
+    /// HTTP proxies.
     pub(super) async fn create(
         additions: &'a [Addition],
         existing: &'a [Machine],
         members: Option<&Members>,
         proxy: Option<&ProxyDescription>,
     ) -> Self {
-        let mut named = Vec::new();
+        let mut named_hosts = Vec::new();
         for (position, addition) in additions.iter().enumerate() {
             let facts = &addition.machine.facts;
             let host = match members.and_then(|members| firewall::find_host(facts, members, proxy)) {
                 Some(host) if facts.find_id(AGENT).is_some() => Some(host),
                 _ => create_host(addition, members.is_none() && position == 0, proxy).await,
             };
-            named.extend(host.map(|host| (&addition.machine, host)));
+            if let Some(host) = host {
+                named_hosts.push((&addition.machine, host));
+            }
         }
-        let new: Vec<Host> =
-            named.iter().map(|(_, host)| host.clone()).filter(|host| !host.has_joined).collect();
-        let all = [members.map(Host::list_members).unwrap_or_default(), new.clone()].concat();
+        let new_hosts: Vec<Host> =
+            named_hosts.iter().map(|(_, host)| host.clone()).filter(|host| !host.has_joined).collect();
+        let all_hosts = [members.map(Host::list_members).unwrap_or_default(), new_hosts.clone()].concat();
         let create_party = |machine: &'a Machine, host: Host, needs| {
             let gaps = Gaps::find(&machine.shell.name, &machine.facts, host.address, needs);
             Party { machine, host, gaps }
         };
         let mut parties = Vec::new();
-        for (machine, host) in named {
-            let mut needs = firewall::list_needs(&machine.facts, &host, &all);
+        for (machine, host) in named_hosts {
+            let mut needs = firewall::list_needs(&machine.facts, &host, &all_hosts);
             needs.extend(firewall::list_client_needs(&machine.facts, &host));
             parties.push(create_party(machine, host, needs));
         }
@@ -143,7 +161,7 @@ impl<'a> PortPlan<'a> {
         for machine in existing {
             if let Some(host) = members.and_then(|members| firewall::find_host(&machine.facts, members, None))
             {
-                let needs = firewall::list_needs(&machine.facts, &host, &new);
+                let needs = firewall::list_needs(&machine.facts, &host, &new_hosts);
                 parties.push(create_party(machine, host, needs));
             }
         }
@@ -156,15 +174,17 @@ impl<'a> PortPlan<'a> {
 
     /// Tries the ports that need no new rule.
     pub(super) async fn check(&self) -> Result<Vec<Finding>> {
-        let waiting = self.parties.iter().take(self.named).filter(|party| !self.admits(party));
+        // A machine that still needs a rule to reach the controllers is checked by `apply`.
+        let unblocked =
+            self.parties.iter().take(self.named).filter(|party| !self.opens_controller_port_for(party));
         let check = |Party { machine: Machine { shell, facts }, .. }: &Party<'_>| {
             checks::check_connections(&shell.name, facts, &self.controllers)
         };
-        Ok(waiting.filter_map(check).chain(self.try_ports(Selection::Allowed).await?).collect())
+        Ok(unblocked.filter_map(check).chain(self.try_ports(Round::Allowed).await?).collect())
     }
 
     /// Returns whether the plan opens the port of an existing controller for a machine.
-    fn admits(&self, party: &Party<'_>) -> bool {
+    fn opens_controller_port_for(&self, party: &Party<'_>) -> bool {
         !self.controllers.is_empty()
             && self.parties.iter().any(|other| other.gaps.blocks(&party.host.name, CONTROLLER_PORT))
     }
@@ -173,44 +193,53 @@ impl<'a> PortPlan<'a> {
     pub(super) async fn apply(&self) -> Result<()> {
         let warnings = run_all(self.parties.iter().map(|party| party.gaps.close(party.machine))).await?;
         let mut findings: Vec<Finding> = warnings.into_iter().flatten().collect();
-        let admitted = self.parties.iter().filter(|party| self.admits(party));
+        // These machines could not reach the controllers before. Reading their facts again repeats that
+        // attempt.
+        let admitted = self.parties.iter().filter(|party| self.opens_controller_port_for(party));
         let check = async |Party { machine: Machine { shell, .. }, .. }: &Party<'_>| {
             let facts = Facts::read(shell, &self.controllers).await?;
             Ok(checks::check_connections(&shell.name, &facts, &self.controllers))
         };
         findings.extend(run_all(admitted.map(check)).await?.into_iter().flatten());
-        findings.extend(self.try_ports(Selection::Opened).await?);
+        findings.extend(self.try_ports(Round::Opened).await?);
         reject_problems(&findings)
     }
 
     /// Returns the paths that the cluster needs and that can be probed in this round.
-    fn list_paths(&self, selection: Selection) -> Vec<Path> {
+    fn list_paths(&self, round: Round) -> Vec<Path> {
         let is_private_cluster = self.has_private_controller();
         let parties = || self.parties.iter().take(self.named + TRIED_OLD_MACHINES).enumerate();
         let mut paths = Vec::new();
         for ((source, from), (target, to)) in parties().flat_map(|from| parties().map(move |to| (from, to))) {
+            // Paths between two existing members do not change, so they are not probed.
             if source == target || (from.host.has_joined && to.host.has_joined) {
                 continue;
             }
+            // Nodes without a direct connection use another way, so a blocked port between them would mean
+            // nothing. But every machine must reach the controllers and registries.
             let is_direct =
                 !is_private(to.host.address) || (is_private_cluster && from.host.is_next_to(&to.host));
             for port in from.host.list_used_ports(&to.host) {
-                let is_opened = to.gaps.blocks(&from.host.name, port);
-                // If a program already listens on the port, only TCP can be probed, because a node's UDP
-                // tunnel does not report what it receives. Existing controllers are probed by
-                // `check_connections` instead.
-                let can_try = if to.has_listener(port) {
-                    !port.is_udp() && (port != CONTROLLER_PORT || self.controllers.is_empty())
-                } else {
-                    !to.host.has_joined
-                };
                 let is_needed = is_direct || port == CONTROLLER_PORT || port == REGISTRY_PORT;
-                if can_try && is_needed && is_opened == (selection == Selection::Opened) {
+                let needs_rule = to.gaps.blocks(&from.host.name, port);
+                if is_needed && self.can_probe(to, port) && round.covers(needs_rule) {
                     paths.push(Path { source, target, port });
                 }
             }
         }
         paths
+    }
+
+    /// Returns whether a probe can tell if a port of `target` is open.
+    fn can_probe(&self, target: &Party<'_>, port: Port) -> bool {
+        if !target.has_listener(port) {
+            // The probe needs a temporary listener, which only new machines get.
+            return !target.host.has_joined;
+        }
+        // `check_connections` probes the existing controllers instead.
+        let is_existing_controller = port == CONTROLLER_PORT && !self.controllers.is_empty();
+        // A node's UDP tunnel does not report what it receives, so only TCP can be probed.
+        !port.is_udp() && !is_existing_controller
     }
 
     /// Returns the machine that creates the cluster, unless the cluster exists.
@@ -227,16 +256,17 @@ impl<'a> PortPlan<'a> {
     }
 
     /// Probes the ports of one round, and returns a finding for each blocked port.
-    async fn try_ports(&self, selection: Selection) -> Result<Vec<Finding>> {
-        let paths = self.list_paths(selection);
-        // This computer also has to reach the controller of a new cluster.
+    async fn try_ports(&self, round: Round) -> Result<Vec<Finding>> {
+        let paths = self.list_paths(round);
+        // This computer also has to reach the controller of a new cluster. `founder` is set if this round
+        // probes that.
         let founder = self.find_founder().filter(|party| {
-            let is_opened = party
+            let needs_rule = party
                 .gaps
                 .needs
                 .iter()
                 .any(|need| matches!(need.source, Source::Client(_)) && need.port == CONTROLLER_PORT);
-            is_opened == (selection == Selection::Opened)
+            round.covers(needs_rule)
         });
         let mut targets: Vec<(usize, Port)> = paths.iter().map(|path| (path.target, path.port)).collect();
         if founder.is_some() {
@@ -255,12 +285,13 @@ impl<'a> PortPlan<'a> {
         let founder =
             if founder.is_some() && is_listening(FOUNDER, CONTROLLER_PORT) { founder } else { None };
 
-        let sent = run_all((0..self.parties.len()).map(|source| self.send_packets(source, &paths)));
-        let from_here = join_all(founder.map(Party::check_from_here));
-        let (sent, from_here) = tokio::join!(sent, from_here);
-        let received = run_all(listeners.into_iter().map(|(_, listener)| listener.finish())).await?;
+        let sending = run_all((0..self.parties.len()).map(|source| self.send_packets(source, &paths)));
+        // `founder` is an `Option`, so this runs at most one check.
+        let checking_from_here = join_all(founder.map(Party::check_from_here));
+        let (open_tcp_paths, from_here) = tokio::join!(sending, checking_from_here);
+        let open_udp_paths = run_all(listeners.into_iter().map(|(_, listener)| listener.finish())).await?;
 
-        let mut findings = self.report_blocked_paths(&paths, &[sent?, received].concat());
+        let mut findings = self.report_blocked_paths(&paths, &[open_tcp_paths?, open_udp_paths].concat());
         findings.extend(from_here.into_iter().flatten());
         Ok(findings)
     }
@@ -302,7 +333,8 @@ impl<'a> PortPlan<'a> {
             .collect()
     }
 
-    /// Returns the numbers of the TCP paths that are open, one in each line.
+    /// Lets a machine probe the paths that start at it. Returns the numbers of the open TCP paths, one in
+    /// each line. The number of a path is its index in `paths`.
     async fn send_packets(&self, source: usize, paths: &[Path]) -> Result<String> {
         let own = paths.iter().enumerate().filter(|(_, path)| path.source == source);
         let own: Vec<String> = own
@@ -319,6 +351,7 @@ impl<'a> PortPlan<'a> {
 }
 
 impl Party<'_> {
+    /// Returns whether a program listened on the port when the machine was inspected.
     fn has_listener(&self, port: Port) -> bool {
         self.machine.facts.has("port", &port.to_string())
     }
@@ -339,6 +372,7 @@ impl Party<'_> {
         Some(Finding::warning(&shell.name, &text))
     }
 
+    /// Returns the finding for a port of this machine that `sources` do not reach.
     fn report_closed(&self, port: Port, sources: &[&Host]) -> Finding {
         let names: Vec<&str> = sources.iter().map(|host| host.name.as_str()).collect();
         let effect = match port {
@@ -353,7 +387,8 @@ impl Party<'_> {
             names.join(", "),
             self.host.address
         );
-        // Between other subnets, NAT may be the cause, and then the nodes find another way.
+        // Two closed ports stop the command: that of the controller, and that of the tunnel within one /24
+        // subnet. Between other subnets, NAT may be the cause, and then the nodes find another way.
         let shares_subnet =
             sources.iter().any(|host| host.address.octets()[..3] == self.host.address.octets()[..3]);
         let is_problem = port == CONTROLLER_PORT || (port == TUNNEL_PORT && shares_subnet);
@@ -361,15 +396,19 @@ impl Party<'_> {
     }
 }
 
-/// Returns the host of a machine whose node the cluster does not have yet.
+/// Predicts the addresses, roles and proxy ports of a machine that is no node yet. `is_first` is true for the
+/// first machine of a new cluster. Returns `None` if the machine has no IPv4 address.
 async fn create_host(addition: &Addition, is_first: bool, proxy: Option<&ProxyDescription>) -> Option<Host> {
     let Machine { shell, facts } = &addition.machine;
     let address: Ipv4Addr = addition.address.parse().ok()?;
+    // The founder gets all three programs. `bootstrap` means that it has founded the cluster in an earlier
+    // attempt.
     let is_founder = is_first && (facts.find_id(CONTROLLER).is_none() || facts.has("feature", "bootstrap"));
     let is_planned = |role: &&str| *role == AGENT || is_founder || facts.find_id(role).is_some();
     let roles: Vec<&str> = [CONTROLLER, AGENT, REGISTRY].into_iter().filter(is_planned).collect();
 
-    // With --address, the route to the controllers may begin at another address.
+    // Collect the other addresses from which the machine's packets may arrive. With --address, its route to
+    // the controllers may have another source address.
     let mut outer: Vec<Ipv4Addr> = Vec::new();
     if !is_first && let Ok(route_source) = facts.get("address").parse() {
         outer.push(route_source);
@@ -384,12 +423,19 @@ async fn create_host(addition: &Addition, is_first: bool, proxy: Option<&ProxyDe
     }
     outer.retain(|other| *other != address);
 
-    let read = |name: &str| proxy.and_then(|proxy| proxy.settings.get(name));
-    let web_ports = [("http-port", 80), ("https-port", 443)]
-        .map(|(name, default)| read(name).and_then(|port| port.parse().ok()).unwrap_or(default));
-    // A rule must not expose another program that listens there.
-    let is_free = |port: &u16| *port != 0 && !facts.has("port", &Port::tcp(*port).to_string());
-    let has_proxy = read("node-label").is_none_or(String::is_empty);
-    let web_ports = web_ports.into_iter().filter(|port| has_proxy && is_free(port)).collect();
+    let web_ports = list_web_ports(facts, proxy);
     Some(Host { outer, has_joined: false, web_ports, ..Host::new(&shell.name, address, &roles) })
+}
+
+/// Returns the ports on which the HTTP proxy of a new node will listen.
+fn list_web_ports(facts: &Facts, proxy: Option<&ProxyDescription>) -> Vec<u16> {
+    let read_setting = |name: &str| proxy.and_then(|proxy| proxy.settings.get(name));
+    // With this setting, only nodes with that label run a proxy, and a new node lacks the label.
+    let runs_proxy = read_setting("node-label").is_none_or(String::is_empty);
+    let ports = [("http-port", 80), ("https-port", 443)]
+        .map(|(name, default)| read_setting(name).and_then(|port| port.parse().ok()).unwrap_or(default));
+    // Port 0 is turned off. A port that another program uses is left out, because its rule would expose that
+    // program.
+    let is_free = |port: &u16| *port != 0 && !facts.has("port", &Port::tcp(*port).to_string());
+    ports.into_iter().filter(|port| runs_proxy && is_free(port)).collect()
 }

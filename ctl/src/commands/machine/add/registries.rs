@@ -1,5 +1,8 @@
-//! Starts standbys of the cluster's registry on the machines of controllers. A standby has all images and
-//! accounts, and these machines are trusted with the cluster's keys already.
+//! Part of `wharf machine add`: starts standbys of the cluster's registry.
+//!
+//! A standby is a replica that copies the primary registry, and can take over from it. It has all images and
+//! accounts, so standbys only run on the machines of controllers, which are already trusted with the
+//! cluster's keys.
 
 use super::Addition;
 use crate::{
@@ -18,7 +21,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::Registry;
 
-/// Number of replicas with which each image is still on two machines after the loss of a machine.
+/// Number of replicas, including the primary. With three, each image is still on two machines after the loss
+/// of a machine.
 const REPLICAS: usize = 3;
 /// Longest wait for the first copy. A large registry needs longer, and continues without this command.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,6 +52,7 @@ pub(super) async fn add_standbys(client: &Client, destinations: &[String]) -> Re
         }
         return Ok(());
     }
+    // The primary is one replica. Standbys that still lack images count too.
     let missing = REPLICAS.saturating_sub(1 + registry.standbys.len() + registry.standbys_behind.len());
     let mut started = Vec::new();
     for Machine { shell, facts } in Machine::inspect_all(destinations, &[]).await? {
@@ -71,18 +76,20 @@ pub(super) async fn add_standbys(client: &Client, destinations: &[String]) -> Re
     Ok(())
 }
 
+/// Returns whether a machine has a controller, but no registry yet.
 fn is_candidate(facts: &Facts) -> bool {
     facts.find_id(CONTROLLER).is_some() && facts.find_id(REGISTRY).is_none()
 }
 
-/// Returns the cluster's own registry, if it can have standbys.
+/// Returns the cluster's own registry, if it can have standbys. That is the registry through which nodes pull
+/// other images (`cache`), or else the default registry. Only a registry with a `primary` can have standbys.
 async fn fetch_registry(client: &Client) -> Result<Option<Registry>> {
     let registries = Registries::fetch(client).await?;
     let own = registries.list().filter(|registry| registry.cache || registry.default);
     Ok(own.filter(|registry| !registry.primary.is_empty()).max_by_key(|registry| registry.cache).cloned())
 }
 
-/// Returns the state of a standby, as the end of a sentence.
+/// Waits until a standby has all images, or until the deadline. Returns its state, as the end of a sentence.
 async fn wait_for_copy(client: &Client, address: &String, deadline: Instant) -> Result<&'static str> {
     loop {
         let registry = fetch_registry(client).await?.unwrap_or_default();

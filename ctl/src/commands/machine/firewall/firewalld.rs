@@ -26,6 +26,7 @@ impl<'a> Zones<'a> {
         by_source.or_else(by_link).map_or(self.0.get("default_zone"), |(zone, _)| zone)
     }
 
+    /// Returns whether the links of containers are in a zone that accepts all packets.
     pub(super) fn trusts_containers(&self) -> bool {
         let is_trusted = |pattern: &&str| {
             self.list("interfaces:").any(|(zone, link)| link == *pattern && self.accepts_all(zone))
@@ -38,9 +39,10 @@ impl<'a> Zones<'a> {
         let list = |key| self.list(key).filter(move |(found, _)| *found == zone).map(|(_, value)| value);
         let rules = self.0.list("zone").filter_map(|line| line.strip_prefix(zone)?.strip_prefix(" rule "));
         let verdicts: Vec<bool> = rules.filter_map(|rule| self.apply_rich_rule(rule, packet)).collect();
-        // Rich rules come first, and a refusal wins over an acceptance.
+        // Matching rich rules decide before the zone's ports and services. The packet passes if all of them
+        // accept it.
         if !verdicts.is_empty() {
-            return !verdicts.contains(&false);
+            return verdicts.iter().all(|is_accepted| *is_accepted);
         }
         self.accepts_all(zone)
             || list("ports:").any(|port| covers(port, packet))
@@ -56,8 +58,12 @@ impl<'a> Zones<'a> {
         ports.any(|(name, port)| name == service && covers(port, packet))
     }
 
-    /// Returns whether a rich rule accepts the packet, or `None` if it does not match or has other
-    /// conditions.
+    /// Returns whether a rich rule accepts the packet. Returns `None` if the rule does not match, or has a
+    /// condition that is unknown here. The words before the action are conditions, which must all match:
+    ///
+    /// ```text
+    /// family="ipv4" source address="10.0.0.2" port port="7400" protocol="tcp" accept
+    /// ```
     fn apply_rich_rule(&self, rule: &str, packet: &Packet) -> Option<bool> {
         for word in rule.split(' ') {
             let (key, value) = word
@@ -66,6 +72,7 @@ impl<'a> Zones<'a> {
             let matches = match (key, value) {
                 ("accept", None) => return Some(true),
                 ("drop" | "reject", None) => return Some(false),
+                // These words only introduce a condition, or set the priority or the logging.
                 ("source" | "port" | "service" | "log", None) | ("priority" | "prefix" | "level", _) => true,
                 ("family", Some(family)) => (family == "ipv4") == packet.source.is_ipv4(),
                 ("address", Some(range)) => covers_address(range, packet.source),
@@ -81,7 +88,8 @@ impl<'a> Zones<'a> {
         None
     }
 
-    /// Returns each value of a setting, with its zone.
+    /// Returns each value of a setting, with its zone. For the key `ports:`, the line `public ports: 80/tcp
+    /// 443/tcp` gives `("public", "80/tcp")` and `("public", "443/tcp")`.
     fn list(&self, key: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let lines = self.0.list("zone").filter_map(|line| line.split_once(' '));
         lines.flat_map(move |(zone, line)| {
@@ -90,7 +98,7 @@ impl<'a> Zones<'a> {
     }
 }
 
-/// `ports` has a form such as `7481-7483/udp`.
+/// Returns whether `ports`, such as `7481-7483/udp`, contains the packet's port.
 fn covers(ports: &str, packet: &Packet) -> bool {
     let range = ports.strip_suffix(packet.port.protocol).and_then(|rest| rest.strip_suffix('/'));
     range.is_some_and(|range| covers_port(range, packet.port.number))

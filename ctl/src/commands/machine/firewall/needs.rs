@@ -21,6 +21,7 @@ pub const DOCKER_PORT: Port = Port::tcp(2376);
 pub const REGISTRY_PORT: Port = Port::tcp(5000);
 pub const TUNNEL_PORT: Port = Port { protocol: "udp", number: 7481 };
 pub const WIREGUARD_PORT: Port = Port { protocol: "udp", number: 7482 };
+/// Port at which nodes fetch image layers from each other.
 pub const IMAGE_PORT: Port = Port::tcp(7483);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,8 +74,9 @@ pub struct Host {
     pub outer: Vec<Ipv4Addr>,
     /// False if `outer` is a guess, because no controller has seen its packets yet.
     pub has_joined: bool,
-    /// Value of its label `wharf.site`.
+    /// Value of its label `wharf.site`, with which an admin says which nodes share a private network.
     pub site: Option<String>,
+    /// Programs that it runs: `CONTROLLER`, `AGENT` or `REGISTRY`.
     pub roles: Vec<&'static str>,
     /// Ports of its proxy that visitors need.
     pub web_ports: Vec<u16>,
@@ -109,10 +111,12 @@ impl Host {
         hosts
     }
 
-    /// Returns whether both are surely in one private network.
+    /// Returns whether both are treated as being in one private network. Beyond `may_be_next_to`, this needs
+    /// evidence: either both have joined, so that their NAT gateways are known, or their addresses are in the
+    /// same /16 subnet.
     pub fn is_next_to(&self, other: &Host) -> bool {
-        let is_near = self.address.octets()[..2] == other.address.octets()[..2];
-        self.may_be_next_to(other) && (is_near || (self.has_joined && other.has_joined))
+        let shares_subnet = self.address.octets()[..2] == other.address.octets()[..2];
+        self.may_be_next_to(other) && (shares_subnet || (self.has_joined && other.has_joined))
     }
 
     /// Returns whether both may be in one private network: by their site labels, or else because both have
@@ -121,58 +125,66 @@ impl Host {
         if let (Some(site), Some(other)) = (&self.site, &other.site) {
             return site == other;
         }
-        let has_same_gateway = self.outer == other.outer || !self.has_joined || !other.has_joined;
-        is_private(self.address) && is_private(other.address) && has_same_gateway
+        let may_share_gateway = self.outer == other.outer || !self.has_joined || !other.has_joined;
+        is_private(self.address) && is_private(other.address) && may_share_gateway
     }
 
     /// Returns the ports of `target` that this host uses.
     pub fn list_used_ports(&self, target: &Host) -> Vec<Port> {
         let is_local = self.may_be_next_to(target);
-        // A target with a private address in another network cannot be reached, and opens the connection
-        // itself. The exception is a target without a NAT gateway, which is in the network of the
-        // controllers.
-        let is_reached =
-            is_local || !is_private(target.address) || (is_private(self.address) && target.outer.is_empty());
+        // A private address in another network cannot be reached, so such a target opens the connection
+        // itself. But a target without a NAT gateway is in the controllers' network, and counts as reachable
+        // from other private addresses.
+        let is_in_controllers_network = target.outer.is_empty();
+        let is_reachable = is_local
+            || !is_private(target.address)
+            || (is_private(self.address) && is_in_controllers_network);
         let are_nodes = self.roles.contains(&AGENT) && target.roles.contains(&AGENT);
         let ports = [
             (CONTROLLER_PORT, target.roles.contains(&CONTROLLER)),
             (REGISTRY_PORT, target.roles.contains(&REGISTRY)),
             (TUNNEL_PORT, are_nodes && is_local),
-            (WIREGUARD_PORT, are_nodes && is_reached),
-            (IMAGE_PORT, are_nodes && is_reached),
+            (WIREGUARD_PORT, are_nodes && is_reachable),
+            (IMAGE_PORT, are_nodes && is_reachable),
         ];
         ports.into_iter().filter(|(_, is_used)| *is_used).map(|(port, _)| port).collect()
     }
 
-    /// Returns what this host needs at `target`, which sees this computer at the address `client`.
+    /// Returns the ports that `target` must open for this host, for each address from which this host's
+    /// packets may arrive. `client` is the address of this computer, as `target` sees it.
     pub fn list_needs(&self, target: &Host, client: Option<IpAddr>) -> Vec<Need> {
-        // The packets arrive from this host's own address, or from the address of its NAT gateway.
-        let own = Some(self.address).filter(|address| !is_private(*address) || self.may_be_next_to(target));
-        let mut outer = if self.is_next_to(target) { Vec::new() } else { self.outer.clone() };
-        if own.is_none() && outer.is_empty() && !self.has_joined {
-            // ssh has reached it at its private address, so it is behind the same gateway as this computer.
+        // The packets keep this host's own address if it is public, or if they stay in a private network.
+        let keeps_own_address = !is_private(self.address) || self.may_be_next_to(target);
+        let own_address = keeps_own_address.then_some(self.address);
+        // Otherwise they have the address of its NAT gateway. If it is unclear which case applies, both get a
+        // rule.
+        let mut gateways = if self.is_next_to(target) { Vec::new() } else { self.outer.clone() };
+        if own_address.is_none() && gateways.is_empty() && !self.has_joined {
+            // ssh has reached this host at its private address, so it is behind the same gateway as this
+            // computer.
             if let Some(IpAddr::V4(client)) = client {
-                outer.push(client);
+                gateways.push(client);
             }
         }
+        let is_sender_unknown = own_address.is_none() && gateways.is_empty();
         let mut needs = Vec::new();
         for port in self.list_used_ports(target) {
-            // The unencrypted tunnel is only used within a private network.
-            let gateways = if port == TUNNEL_PORT { &[] } else { &outer[..] };
-            let addresses = own.iter().chain(gateways);
-            needs.extend(
-                addresses.map(|address| Need { source: Source::Machine(*address, self.name.clone()), port }),
-            );
-            // The address of the gateway is unknown, so the port is opened for everybody. That is safe,
-            // because WireGuard does not answer senders without the key of a node.
-            if port == WIREGUARD_PORT && own.is_none() && outer.is_empty() {
+            // The unencrypted tunnel is only used within a private network, so gateways get no rule for it.
+            let allowed_gateways = if port == TUNNEL_PORT { &[] } else { &gateways[..] };
+            for address in own_address.iter().chain(allowed_gateways) {
+                needs.push(Need { source: Source::Machine(*address, self.name.clone()), port });
+            }
+            // Without an address for the rule, the port is opened for everybody. That is safe only for
+            // WireGuard, which does not answer senders without the key of a node.
+            if port == WIREGUARD_PORT && is_sender_unknown {
                 needs.push(Need { source: Source::Everybody, port });
             }
         }
         needs
     }
 
-    /// Returns what the user of this computer needs at this host.
+    /// Returns the ports that this host must open for this computer, which it sees at the address `client`. A
+    /// loopback address needs no rule.
     pub fn list_client_needs(&self, client: IpAddr) -> Vec<Need> {
         let ports = [(CONTROLLER, CONTROLLER_PORT), (CONTROLLER, DOCKER_PORT), (REGISTRY, REGISTRY_PORT)];
         let ports = ports.into_iter().filter(|(role, _)| self.roles.contains(role) && !client.is_loopback());

@@ -14,13 +14,14 @@ use tokio::{
 };
 use wharf_proto::v1::Task;
 
-/// Arguments: the URL, and options.
+/// Shell script that downloads a URL. Its arguments are the URL, and then options for `wget`.
 const FETCH: &str = r#"url=$1 && shift && busybox timeout 3 busybox wget -q -O /dev/null "$@" "$url""#;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Station<'_> {
     /// Connects a container to its own published port. The packets pass the node's forwarding, but no tunnel.
     pub(super) async fn test_forwarding(&self) -> Result<Option<Finding>> {
+        // The container's default gateway is its node. `set --` makes the URL the first argument of `FETCH`.
         let gateway = "busybox ip route | busybox awk '/^default/ { print $3; exit }'";
         let script = format!("set -- http://$({gateway}):{}/small; {FETCH}", self.port);
         let fetch = async || run_script(self.client, self.server, &script, &[]).await;
@@ -36,6 +37,8 @@ impl Station<'_> {
         Ok(Some(self.report(&format!("its containers have no network: {cause}"))))
     }
 
+    /// Connects to the container of another station by its address. If only the small file arrives, the MTU
+    /// is wrong.
     pub(super) async fn test_path(&self, to: &Station<'_>) -> Result<Option<Finding>> {
         let address = to.server.addresses.iter().find(|found| found.network.starts_with(self.stack));
         let address = address.and_then(|found| found.address.split('/').next()).unwrap_or_default();
@@ -70,12 +73,12 @@ impl Station<'_> {
         Ok((!self.reaches(self.server, &[&url]).await?).then(|| self.report(&text)))
     }
 
-    /// Tests the ingress path: connects to the port that this station's task publishes, at the node of
-    /// `entry`.
+    /// Tests the ingress path: the node of `entry` must forward connections for this station's published port
+    /// to this station's task. Two clients try that:
     ///
-    /// The first client is the observer of `entry`. The second is on `third`, or else on this computer. It
-    /// must not be on this node, because the replies to this node's own connections need no route back
-    /// through `entry`.
+    /// 1. The observer on the node of `entry` itself.
+    /// 2. An outside client: the observer of `third`, or else this computer. It must not be on this station's
+    ///    node, because replies to that node's own connections need no route back through `entry`.
     pub(super) async fn test_port(
         &self,
         entry: &Station<'_>,
@@ -85,17 +88,17 @@ impl Station<'_> {
         let url = |port: u32| format!("http://{address}:{port}/small");
         let mut works = self.reaches(entry.observer, &[&url(self.port)]).await?;
         if works && entry.node.id != self.node.id {
-            let fetch = async |port: u32| match third {
+            let fetch_from_outside = async |port: u32| match third {
                 Some(third) => {
                     self.fetch(third.observer, &[&format!("http://{}:{port}/small", entry.get_address())])
                         .await
                 }
                 None => Ok(fetch_from_here(entry.get_address(), port).await),
             };
-            // The firewall of a cloud may block all these random ports. If the client cannot even reach the
-            // task of `entry` itself, it proves nothing.
-            if fetch(entry.port).await? {
-                works = retry(async || fetch(self.port).await, |works| *works).await?;
+            // The firewall of a cloud may block all these random ports. So the outside client only counts if
+            // it reaches the published port of `entry`'s own task, which needs no forwarding between nodes.
+            if fetch_from_outside(entry.port).await? {
+                works = retry(async || fetch_from_outside(self.port).await, |works| *works).await?;
             }
         }
         if works {
@@ -152,7 +155,7 @@ impl Station<'_> {
             && self.has_setting("conf/vx*/rp_filter", "0").await?)
     }
 
-    /// Returns whether one of the node's settings for IPv4 that match a pattern has this value.
+    /// Returns whether any of the node's files `/proc/sys/net/ipv4/PATTERN` contains this value.
     async fn has_setting(&self, pattern: &str, value: &str) -> Result<bool> {
         let script = format!("busybox grep -qx {value} /proc/sys/net/ipv4/{pattern}");
         Ok(run_script(self.client, self.observer, &script, &[]).await?.code == 0)
@@ -168,9 +171,11 @@ impl Station<'_> {
     }
 }
 
+/// Returns whether this computer can download the small file.
 async fn fetch_from_here(address: &str, port: u32) -> bool {
     let fetch = async {
         let mut stream = TcpStream::connect(format!("{address}:{port}")).await?;
+        // The length of "HTTP/1.1 200".
         let mut status = [0; 12];
         stream.write_all(b"GET /small HTTP/1.0\r\n\r\n").await?;
         stream.read_exact(&mut status).await?;

@@ -11,12 +11,16 @@ use super::{
 use crate::{commands::machine::checks::Finding, failure::Result};
 use wharf_proto::v1::Task;
 
-/// The node's busybox with its libraries. A build cannot mount them.
+/// Base image of the test build, with a copy of the node's busybox and its libraries. The test's containers
+/// mount these files from the node, but a build cannot.
 const BUILD_IMAGE: &str = "localhost/wharf-probe-build:1";
-/// The node stores the result of a build under its name, which must not replace that image.
+/// Name under which the node stores the result of the test build. It differs from `BUILD_IMAGE`, so that the
+/// result does not replace the base image.
 const RESULT_IMAGE: &str = "localhost/wharf-probe-result:1";
+/// Script that writes a tar archive with busybox and its libraries to standard output.
 const PACK_BUSYBOX: &str = r#"program=$(busybox which busybox) && busybox tar -chf - "$program" $(ldd "$program" | busybox grep -o '/[^ ]*')"#;
-/// The dot keeps the search domains out.
+/// Script that looks up the name in its first argument. The trailing dot keeps the resolver from appending
+/// search domains.
 const LOOK_UP: &str = r#"busybox nslookup -type=a -timeout=3 "$1.""#;
 
 /// Result of a lookup.
@@ -44,7 +48,8 @@ impl Answer {
         }
     }
 
-    /// Returns whether a name server has done its work. Not each one knows the name of its machine.
+    /// Returns whether a name server has answered properly. "No such name" is fine, because the tests look up
+    /// the machine's host name, which not every server knows.
     fn is_valid(self) -> bool {
         matches!(self, Answer::Address | Answer::NoSuchName)
     }
@@ -63,6 +68,7 @@ fn explain_failed_lookup(log: &str) -> String {
 }
 
 impl Station<'_> {
+    /// Tests that the server resolves the name of its own service.
     pub(super) async fn test_service_name(&self) -> Result<Option<Finding>> {
         let look_up = async || self.look_up(self.server, &self.name_service()).await;
         let answer = retry(look_up, |answer| *answer == Answer::Address).await?;
@@ -91,11 +97,13 @@ impl Station<'_> {
 
     /// Tests that containers and builds resolve outside names if the node does. It looks up the machine's own
     /// host name, so that only the node's name server is involved.
+    ///
+    /// It is only a warning if the node itself resolves no names, or if it cannot build.
     pub(super) async fn test_other_names(&self) -> Result<Vec<Finding>> {
         let name = self.node.description.as_ref().map_or("", |machine| &machine.hostname);
-        let has_resolver = self.look_up(self.observer, name).await?.is_valid();
+        let node_resolves = self.look_up(self.observer, name).await?.is_valid();
         let look_up = async || self.look_up(self.server, name).await;
-        if has_resolver && !retry(look_up, |answer| answer.is_valid()).await?.is_valid() {
+        if node_resolves && !retry(look_up, |answer| answer.is_valid()).await?.is_valid() {
             return Ok(vec![self.report(
                 "its containers resolve only the names of services, although the node resolves others; check that the agent \
                  may reach the servers in its --resolv-conf, and see there: journalctl -u wharf-agent",
@@ -104,7 +112,7 @@ impl Station<'_> {
         let text = "its own name server does not answer, so containers and builds resolve no outside names; check \
                     /etc/resolv.conf there";
         let mut findings = Vec::new();
-        if !has_resolver {
+        if !node_resolves {
             findings.push(Finding { is_problem: false, ..self.report(text) });
         }
         match self.build(name).await {
@@ -113,7 +121,7 @@ impl Station<'_> {
                 let text = format!("it cannot build images: {}", failure.message);
                 findings.push(Finding { is_problem: false, ..self.report(&text) });
             }
-            Ok(log) if !has_resolver || Answer::parse(&log).is_valid() => {}
+            Ok(log) if !node_resolves || Answer::parse(&log).is_valid() => {}
             Ok(log) => findings.push(self.report(&explain_failed_lookup(&log))),
         }
         Ok(findings)
@@ -123,13 +131,15 @@ impl Station<'_> {
         Ok(Answer::parse(&run_script(self.client, task, LOOK_UP, &[name]).await?.to_text()))
     }
 
-    /// Looks a name up in a step of a build, and returns its output after the step's `resolv.conf`.
+    /// Looks a name up in a `RUN` step of a build. Returns the step's output: the name servers in its
+    /// `resolv.conf`, and then the output of `nslookup`.
     async fn build(&self, name: &str) -> Result<String> {
         let pack = async || Ok(run_script(self.client, self.server, PACK_BUSYBOX, &[]).await?.output);
         provide_image(self.client, self.node, BUILD_IMAGE, pack).await?;
         let script = format!("busybox grep ^nameserver /etc/resolv.conf && {LOOK_UP}; : >/done");
         let command = serde_json::json!(["busybox", "sh", "-c", script, "sh", name]);
-        // The last stage keeps the result small, which the node sends back.
+        // The node sends the files of the last stage back, so that stage has only the empty file `/done`.
+        // Copying this file makes the first stage run.
         let dockerfile = format!(
             "FROM {BUILD_IMAGE} AS step\nENV PATH={}\nRUN {command}\nFROM scratch\nCOPY --from=step /done /\n",
             super::PATH

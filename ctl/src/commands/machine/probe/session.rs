@@ -22,7 +22,8 @@ use wharf_proto::{
 
 /// Longest time of one request to a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Largest output that is accepted from a node. The largest true one is busybox with its libraries.
+/// Largest output that is accepted from a node. The largest expected output is the archive of busybox with
+/// its libraries.
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 
 /// Result of a request.
@@ -105,6 +106,7 @@ pub(super) async fn run_build(
         cache_mode: CacheMode::default(),
     };
     let mut input = Vec::new();
+    // The build has no context, so the list of its files ends at once.
     for message in [Message::Request(Box::new(request)), Message::EndOfEntries] {
         input.extend(message.encode().map_err(Failure::failed)?);
     }
@@ -125,11 +127,12 @@ fn split_input(bytes: &[u8]) -> Vec<client_frame::Frame> {
     bytes.chunks(FRAME_DATA_SIZE).map(|chunk| client_frame::Frame::Input(chunk.to_vec().into())).collect()
 }
 
+/// Returns a function that adds the node's name to a failure.
 fn blame(node: &str) -> impl FnOnce(Failure) -> Failure {
     move |failure| Failure::failed(format!("cannot test node {node}: {}", failure.message))
 }
 
-/// Runs an interaction with a task or a node.
+/// Opens a session with a task or a node, sends `input`, and collects the output until the session ends.
 async fn interact(
     client: &Client,
     target: &str,
@@ -140,9 +143,10 @@ async fn interact(
         let mut session = client.interact(target, what).await?;
         let send = async {
             for frame in input {
-                // If the session has ended, its frames have the cause.
+                // Sending fails if the session has ended. `receive` then reports the cause.
                 let _ = session.sender.send(frame.into()).await;
             }
+            // Never finish, so that only `receive` ends the `select!`.
             std::future::pending().await
         };
         let receive = async {

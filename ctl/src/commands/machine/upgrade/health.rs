@@ -1,5 +1,8 @@
-//! Guards each restart of an upgrade: the other controllers are healthy before it, and the machine is healthy
-//! after it.
+//! Guards each restart of an upgrade: the other controllers must be healthy before it, and the machine must
+//! be healthy after it.
+//!
+//! `Facts` are what a machine reports about its programs. A program is *wanted* if systemd runs it or tries
+//! to.
 
 use crate::{
     client::{Client, into_tasks, list_request},
@@ -16,24 +19,26 @@ use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::model::{NodeState, TaskState};
 use wharf_proto::v1::{DescribeNode, GetRequest, Kind, Task, interaction::What, server_frame::Frame};
 
-/// Time for which a restarted machine must stay healthy. The leader notices within half of it that a
-/// controller is silent.
+/// Time for which a restarted machine must stay healthy. The leader notices a silent controller within half
+/// of this time.
 const STABLE_TIME: Duration = Duration::from_secs(3);
 /// Time for which a restart waits for the other controllers, which may be electing a leader.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Calls a function that restarts programs of a machine, and waits until they work again.
+/// Calls a shell function that restarts programs of a machine, and waits until they work again. Also fails if
+/// a task of its node has failed during the restart.
 pub(super) async fn restart_guarded(client: &Client, machine: &Machine, call: &[&str]) -> Result<()> {
     let members = wait_for_others(client, &machine.facts).await?;
     let node = members.find_node(&machine.facts).map(|node| node.id.as_str());
-    let before = list_tasks(client, node).await?;
+    let tasks_before = list_tasks(client, node).await?;
     machine.shell.call(call).await?;
     wait_until_stable(client, machine).await?;
 
-    let was_running =
-        |task: &Task| before.iter().any(|old| old.id == task.id && old.state() == Some(TaskState::Running));
+    let was_running = |task: &Task| {
+        tasks_before.iter().any(|old| old.id == task.id && old.state() == Some(TaskState::Running))
+    };
     match list_tasks(client, node)
         .await?
         .iter()
@@ -47,7 +52,8 @@ pub(super) async fn restart_guarded(client: &Client, machine: &Machine, call: &[
     }
 }
 
-/// Waits until all controllers are healthy, except one that the restart of this machine may repair.
+/// Waits until all controllers are healthy. This machine's own controller is exempt if it is wanted, because
+/// the restart may repair it.
 pub(super) async fn wait_for_others(client: &Client, facts: &Facts) -> Result<Members> {
     let except = if facts.is_wanted(CONTROLLER) { facts.find_id(CONTROLLER) } else { None };
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -90,16 +96,21 @@ async fn wait_until_stable(client: &Client, Machine { shell, .. }: &Machine) -> 
                 .fail_with_log(program.role, &format!("its {} has ended after the restart", program.role))
                 .await);
         }
-        match find_trouble(client, &facts).await {
-            None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE_TIME => return Ok(()),
-            None => {}
-            Some(_) if Instant::now() < deadline => healthy_since = None,
-            Some((role, trouble)) => return Err(shell.fail_with_log(role, &trouble).await),
+        if let Some((role, trouble)) = find_trouble(client, &facts).await {
+            if Instant::now() >= deadline {
+                return Err(shell.fail_with_log(role, &trouble).await);
+            }
+            healthy_since = None;
+        } else {
+            let since = healthy_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= STABLE_TIME {
+                return Ok(());
+            }
         }
     }
 }
 
-/// Returns a program that does not work yet, and why.
+/// Returns the role of a program that does not work yet, and why.
 async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, String)> {
     let members = match Members::fetch(client).await {
         Ok(members) => members,
@@ -123,6 +134,7 @@ async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, S
         .then(|| (REGISTRY, "its registry does not listen".to_owned()))
 }
 
+/// Returns whether a node's agent answers a request for its details.
 async fn answers(client: &Client, node: &str) -> bool {
     let Ok(mut session) = client.interact(node, What::DescribeNode(DescribeNode::default())).await else {
         return false;

@@ -1,4 +1,8 @@
-//! Decides what an upgrade does on each machine, and in which order. Pure.
+//! Decides what `wharf upgrade` does on each machine, and in which order. It has no side effects.
+//!
+//! The decisions follow from the machine's `Facts`, so an interrupted upgrade can continue. The fact
+//! `upgraded_from` exists only while an upgrade is unfinished. It holds the version to which the machine can
+//! go back, and is empty once the last step has begun.
 
 use crate::commands::machine::{
     facts::{Facts, Program, REGISTRY},
@@ -10,6 +14,7 @@ use anyhow::{Result, bail};
 /// Work that a machine needs to run a version.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Work {
+    /// True if the package must be installed.
     pub(super) installs: bool,
     /// True if its controller and its agent must be restarted.
     pub(super) restarts: bool,
@@ -20,7 +25,8 @@ pub(super) struct Work {
 /// Returns the work for a machine, or why it cannot get this version.
 pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
     let installed = facts.get("version");
-    if compare_versions(version, installed).is_lt() && facts.get("upgraded_from") != version {
+    let is_downgrade = compare_versions(version, installed).is_lt();
+    if is_downgrade && facts.get("upgraded_from") != version {
         match facts.get("upgraded_from") {
             "" | "unknown" => bail!(
                 "it has the newer version {installed}, and can go back only during an upgrade; use a newer release"
@@ -30,6 +36,8 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
             ),
         }
     }
+    // A package only replaces the programs in its own directory, so the systemd units must start them from
+    // there.
     let directory = match facts.get("installation") {
         "deb" | "rpm" => "/usr/bin/",
         "archive" => "/usr/local/bin/",
@@ -43,24 +51,29 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
         );
     }
     let installs = installed != version;
-    let is_stale = |role| {
+    // A program needs a restart if its file was replaced after its start, or if it keeps failing.
+    let needs_restart = |role| {
         facts
             .programs
             .iter()
             .any(|program| program.role == role && (program.is_outdated || program.is_failing()))
     };
-    let restarts =
-        installs || facts.programs.iter().any(|program| program.role != REGISTRY && is_stale(program.role));
+    // The registry is only restarted in the last step, because the previous version could not read its new
+    // data.
+    let restarts = installs
+        || facts.programs.iter().any(|program| program.role != REGISTRY && needs_restart(program.role));
     Ok(Work {
         installs,
         restarts,
-        finishes: restarts || is_stale(REGISTRY) || facts.find("upgraded_from").is_some(),
+        finishes: restarts || needs_restart(REGISTRY) || facts.find("upgraded_from").is_some(),
     })
 }
 
-/// Returns the position of a machine in the order. Controllers come before agents, and the leader is the last
-/// of them, so that it changes only once. A machine that a previous attempt has broken comes first, because
-/// the others wait for its health.
+/// Returns the position of a machine in the order of the upgrade; lower comes first.
+///
+/// Machines that a previous attempt has broken come first, because the others wait for their health. Then
+/// come the followers, and then the leader, so that the leadership changes only once. Machines without a
+/// controller are last.
 pub(super) fn rank(facts: &Facts, members: &Members) -> u8 {
     match members.find_controller(facts) {
         Some(controller) if !controller.reachable => 0,
