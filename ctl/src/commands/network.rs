@@ -18,7 +18,8 @@ use wharf_proto::v1::{
     SetSubnetPoolRequest, object,
 };
 
-/// Equivalent of [`NETWORK_PROBLEM`] in messages of agents of version 0.1.0.
+/// Start of a task's message if an agent of version 0.1.0 cannot connect the task to a network. Newer agents
+/// use [`NETWORK_PROBLEM`].
 const OLD_NETWORK_PROBLEM: &str = "not in all its networks";
 
 /// Runs a subcommand of `wharf network`.
@@ -51,6 +52,7 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
             print_line(&message)
         }
         NetworkCommand::Pool { pool } => {
+            // An empty pool changes nothing, so that the request only returns the current one.
             let pool = pool.map(|pool| pool.to_string()).unwrap_or_default();
             let request = SetSubnetPoolRequest { request_id: request_id(), pool };
             let explain = |status| explain_unknown_call(status, "has a fixed pool of subnets");
@@ -80,17 +82,15 @@ async fn create(client: &Client, args: CreateNetwork) -> Result<()> {
         external: false,
         labels: args.labels.into_iter().collect(),
         conf_list: args.conf_list,
+        // 0 stands for no given MTU.
         mtu: args.mtu.map_or(0, u32::from),
     };
     let request =
         CreateNetworkRequest { request_id: request_id(), name: args.name.clone(), spec: Some(spec) };
     client.write(request, async |mut api, request| api.create_network(request).await).await?;
-    // The cluster manages the ingress network itself. This request only sets its options.
-    print_line(&format!(
-        "network {} {}",
-        args.name,
-        if args.name == INGRESS_NETWORK { "updated" } else { "created" }
-    ))
+    // The ingress network always exists, so for this name the request has only set its options.
+    let result = if args.name == INGRESS_NETWORK { "updated" } else { "created" };
+    print_line(&format!("network {} {result}", args.name))
 }
 
 /// Returns the name of a task. The name of a service is accepted if it has a single task, as the services of
@@ -142,24 +142,26 @@ async fn wait_for_address(client: &Client, network: &str, task: &str) -> Result<
             Update::Removed(_) => break,
             Update::Listed => continue,
         };
-        let Some(object::Object::Task(found)) = object else { continue };
-        if let Some(found) = found.addresses.iter().find(|address| address.network == network) {
-            return Ok(found.address.clone());
+        let Some(object::Object::Task(status)) = object else { continue };
+        if let Some(attached) = status.addresses.iter().find(|address| address.network == network) {
+            return Ok(attached.address.clone());
         }
-        if !found.is_starting_or_running() {
+        if !status.is_starting_or_running() {
             break;
         }
-        // Other messages do not prevent the connection, for example that the task's shim does not answer.
-        if [NETWORK_PROBLEM, OLD_NETWORK_PROBLEM].iter().any(|problem| found.message.starts_with(problem)) {
+        // Only a message about networks ends the wait. Others, for example that the task's shim does not
+        // answer, do not prevent the connection.
+        if [NETWORK_PROBLEM, OLD_NETWORK_PROBLEM].iter().any(|problem| status.message.starts_with(problem)) {
             return Err(Failure::failed(format!(
                 "task {task}: {}; the node retries until it succeeds; to cancel, use: wharf network disconnect {network} {task}",
-                found.message
+                status.message
             )));
         }
     }
     Err(Failure::failed(format!("task {task} has ended")))
 }
 
+/// Removes the networks that no service uses.
 async fn prune(client: &Client, yes: bool) -> Result<()> {
     let unused: Vec<String> = client
         .get(&list_request(Kind::Network))

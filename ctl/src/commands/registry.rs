@@ -46,6 +46,7 @@ async fn set(client: &Client, args: SetRegistry) -> Result<()> {
         plain_http: args.plain_http,
         default: args.default,
         cache: args.cache,
+        // Only `wharf registry replace` selects another replica as the primary.
         primary: None,
     };
     let is_empty = request.mirrors.is_none()

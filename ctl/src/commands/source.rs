@@ -1,9 +1,9 @@
 //! `wharf source`: lets stacks follow Git repositories.
 //!
 //! A *source* is the cluster's record of a repository. It has a main stack of the same name, and possibly
-//! preview stacks. Each attempt to apply a commit to one of these stacks is a numbered *deployment*; the
-//! newest is the *wanted* one. The controllers do the work. The commands that cause a deployment then follow
-//! its progress, unless `--detach` is given.
+//! *previews*, which are temporary stacks for other branches. Each attempt to apply a commit to one of these
+//! stacks is a numbered *deployment*; the newest is the *wanted* one. The controllers do the work. The
+//! commands that cause a deployment then follow its progress, unless `--detach` is given.
 
 mod settings;
 
@@ -30,14 +30,21 @@ use wharf_proto::{
     },
 };
 
+/// Deployment that a subcommand has caused.
+struct StartedDeployment {
+    stack: String,
+    /// Deployments with lower numbers are older than the subcommand; 0 if any deployment counts.
+    first_number: u64,
+    /// True if the user does not want to wait for it.
+    detach: bool,
+}
+
 /// Runs a subcommand of `wharf source`.
 ///
 /// # Errors
 /// If the cluster rejects the request, or the deployment fails.
 pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: Duration) -> Result<()> {
-    // The arms that do not return name the stack to follow, and the number of the first deployment that
-    // matters.
-    let (name, first_number, detach) = match command {
+    let started = match command {
         SourceCommand::Ls { output } => {
             return queries::get::list(client, &list_request(Kind::Source), output).await;
         }
@@ -60,7 +67,7 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
                 );
                 return Ok(());
             }
-            (name, 0, detach)
+            StartedDeployment { stack: name, first_number: 0, detach }
         }
         SourceCommand::Set { name, url, removed_variables, forget_host_keys, renew_keys, settings } => {
             let source = fetch(client, &name).await?;
@@ -85,18 +92,21 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             if renew_keys {
                 return print_deploy_key(&fetch(client, &name).await?);
             }
-            (name, source.version + 1, detach)
+            // Deployments take their numbers from the source's version, so the new one has a higher number
+            // than the version before this change.
+            StartedDeployment { stack: name, first_number: source.version + 1, detach }
         }
         SourceCommand::Deploy { name, detach } => {
             let request = SourceRequest { request_id: request_id(), name: name.clone() };
             call(client, async |mut api| api.deploy_source(request.clone()).await).await?;
-            (name, 0, detach)
+            StartedDeployment { stack: name, first_number: 0, detach }
         }
         SourceCommand::Approve { name, commit, yes, detach } => {
             approve(client, &name, commit.as_deref(), yes).await?;
-            (name, 0, detach)
+            StartedDeployment { stack: name, first_number: 0, detach }
         }
     };
+    let StartedDeployment { stack: name, first_number, detach } = started;
     if detach {
         return Ok(());
     }
@@ -104,6 +114,7 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
     followed.map_err(|_| Failure::failed(format!("the deployment goes on; see: wharf source show {name}")))?
 }
 
+/// Makes a call of the API for sources.
 async fn call<T>(
     client: &Client,
     call: impl AsyncFn(SourceApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
@@ -115,6 +126,7 @@ async fn call<T>(
         .await
 }
 
+/// Returns the request for the source that a stack follows.
 fn select(stack: &str) -> GetRequest {
     GetRequest { stack: stack.to_owned(), ..list_request(Kind::Source) }
 }
@@ -139,14 +151,14 @@ fn describe_commit(deployment: &SourceDeployment) -> String {
     sanitize(&format!("{}{rest}", deployment.short_commit()))
 }
 
-/// Returns a text of several lines without other control characters.
+/// Removes control characters from a text, but keeps its line breaks.
 fn sanitize_lines(text: &str) -> String {
     text.lines().map(sanitize).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the commits that a source has applied to a stack, by the times of these changes.
 pub(super) async fn list_commits(client: &Client, stack: &str) -> BTreeMap<u64, String> {
-    // Most stacks have no source, and older controllers know none.
+    // An error is normal here: most stacks have no source, and older controllers do not support sources.
     let Ok(source) = fetch(client, stack).await else { return BTreeMap::new() };
     let deployments = find_stack(&source, stack).into_iter().flat_map(|stack| &stack.deployments);
     deployments
@@ -154,12 +166,14 @@ pub(super) async fn list_commits(client: &Client, stack: &str) -> BTreeMap<u64, 
         .collect()
 }
 
+/// Prints the public SSH key with which the cluster reads the repository. A repository with an HTTP URL needs
+/// none.
 fn print_deploy_key(source: &Source) -> Result<()> {
-    if source
+    let uses_http = source
         .settings
         .as_ref()
-        .is_some_and(|settings| settings.url.starts_with("http") && settings.url.contains("://"))
-    {
+        .is_some_and(|settings| settings.url.starts_with("http") && settings.url.contains("://"));
+    if uses_http {
         return Ok(());
     }
     print_line(&format!(
@@ -168,6 +182,8 @@ fn print_deploy_key(source: &Source) -> Result<()> {
     ))
 }
 
+/// Prints a source, the wanted deployment of the stack `name`, the keys, the webhook, and a plan that waits
+/// for approval.
 async fn show(client: &Client, name: &str) -> Result<()> {
     let source = fetch(client, name).await?;
     queries::describe::describe(client, &Describe { words: vec!["source".to_owned(), source.name.clone()] })
@@ -175,6 +191,7 @@ async fn show(client: &Client, name: &str) -> Result<()> {
     let stack = find_stack(&source, name);
     if let Some(wanted) = stack.and_then(SourceStack::wanted) {
         print_line(&format!("\nStack {name}, commit {}", describe_commit(wanted)))?;
+        // Changes that users have made to the stack without the source.
         let by_hand = stack
             .into_iter()
             .flat_map(|stack| &stack.changes_by_hand)
@@ -200,6 +217,8 @@ async fn show(client: &Client, name: &str) -> Result<()> {
         print_line(&format!("URL of the webhook: {url}"))?;
         print_line(&format!("Secret of the webhook: {}", details.webhook_secret))?;
     }
+    // The forge is the service that hosts the repository, such as GitHub. The cluster reports deployments to
+    // it.
     if !details.forge_error.is_empty() {
         print_line(&format!("The forge lacks the status of a commit: {}", sanitize(&details.forge_error)))?;
     }
@@ -210,9 +229,12 @@ async fn show(client: &Client, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Shows the plan that waits for approval, and approves it after confirmation. If `commit` is given, the plan
+/// must be for a commit with this prefix.
 async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -> Result<()> {
     let details = read_details(client, name).await?;
     let source = fetch(client, name).await?;
+    // The two requests may have seen different deployments, so check that the plan belongs to the wanted one.
     let waiting = find_stack(&source, name)
         .and_then(SourceStack::wanted)
         .filter(|wanted| wanted.number == details.deployment);
@@ -243,6 +265,7 @@ async fn remove(client: &Client, name: String) -> Result<()> {
     let request = SourceRequest { request_id: request_id(), name };
     call(client, async |mut api| api.remove_source(request.clone()).await).await?;
     print_line(&format!("source {} removed", request.name))?;
+    // `applied` is the time at which a deployment changed the stack, or 0 if it did not.
     let applied =
         source.stacks.iter().filter(|stack| stack.deployments.iter().any(|found| found.applied != 0));
     let stacks: Vec<&str> = applied.map(|stack| stack.name.as_str()).collect();
@@ -252,8 +275,8 @@ async fn remove(client: &Client, name: String) -> Result<()> {
     Ok(())
 }
 
-/// Prints the states of a stack's newest deployment, until it has ended or needs a person. Deployments before
-/// `first_number` do not count.
+/// Prints the states of a stack's newest deployment, until it has ended or waits for approval. Deployments
+/// before `first_number` are ignored.
 async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
     let mut updates = pin!(Watch::new(client, select(name)).updates());
     let mut printed = String::new();
@@ -284,6 +307,8 @@ async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
                 return queries::routes::print_stack_routes(client, name).await;
             }
             _ if message.is_empty() => format!("{} {commit}", wanted.state),
+            // The deployment goes on, but has a message. While it is deploying, that is the reason for a
+            // rollback. Before that, it is a temporary error.
             Some(DeploymentState::Deploying) => format!("rolling back {commit}"),
             _ => format!("{message}; trying again"),
         };

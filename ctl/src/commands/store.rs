@@ -27,8 +27,11 @@ pub(crate) async fn run_for_secrets(client: &Client, command: SecretCommand) -> 
     }
 }
 
+/// Prints the public age key (the recipient) for which users encrypt a stack's secrets with SOPS. The cluster
+/// generates the key if it is missing, or takes it from the file of `--import`.
 async fn print_recipient(client: &Client, args: Recipient) -> Result<()> {
-    // An empty file must not pass for no file.
+    // An empty `identities` means that nothing is imported. The added line break keeps an empty file from
+    // meaning that.
     let imported = args.import.as_deref().map(stored_files::read_text).transpose()?.map(|text| text + "\n");
     let request = GetRecipientRequest {
         request_id: request_id(),

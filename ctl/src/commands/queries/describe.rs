@@ -1,4 +1,7 @@
 //! `wharf describe`: details of one object as text.
+//!
+//! Stacks and services have their own layout here. All other kinds list their details themselves, through the
+//! trait `Described`.
 
 mod networks;
 
@@ -32,6 +35,7 @@ const LABEL_WIDTH: usize = 16;
 pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
     let (kind, name) = parse_target(client, &args.words).await?;
     if !kind.has_details {
+        // Jobs are services, so the message does not list them separately.
         let described = KINDS.iter().filter(|kind| kind.has_details && ***kind != JOBS);
         let mut plurals: Vec<&str> = described.map(|kind| kind.plural).collect();
         let last = plurals.pop().unwrap_or_default();
@@ -107,7 +111,7 @@ fn add_line(text: &mut String, label: &str, value: &str) {
     }
 }
 
-/// Returns the details that the description of a kind has for an object.
+/// Returns a line for each detail of an object, followed by its tables.
 fn format_details(message: &dyn Described) -> String {
     let mut text = String::new();
     for cell in message.details().0 {
@@ -129,6 +133,8 @@ async fn format_tasks(client: &Client, request: &GetRequest) -> Result<String> {
 async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
     let mut text = String::new();
     add_line(&mut text, "Stack", &stack.name);
+    // An undeclared stack has no Compose file, and so no version. It only groups containers by a label, as
+    // for a project of `docker compose`.
     if !stack.undeclared {
         add_line(&mut text, "Version", &stack.version.to_string());
     }
@@ -152,14 +158,16 @@ async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
     Ok(text)
 }
 
+/// Returns the HTTP routes of a stack, or none if the request fails, as it does with controllers that do not
+/// support routes. The labels among a service's settings then still show which routes it asks for.
 async fn list_routes(client: &Client, stack: &str) -> Vec<Route> {
-    // Controllers without routes fail. The labels among the settings still show what a service asks for.
     super::routes::fetch_routes(client, stack).await.map(|found| found.routes).unwrap_or_default()
 }
 
 /// Returns the settings that have no line of their own. The controller has hidden the values that the user
 /// may not read.
 fn format_settings(service: &Service) -> String {
+    // There is no list if the service has a setting that this client does not support.
     let Some(settings) = list_further_settings(service) else {
         let hint = format!("For all its settings, use: wharf inspect {}", service.name);
         return format!("\n{}\n", Style::detect().wrap("", 2, &[(Ink::Plain, &hint)]));
@@ -170,6 +178,7 @@ fn format_settings(service: &Service) -> String {
         let label = format!("  {}:", sanitize(name));
         let wrap =
             |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &sanitize(value))]) + "\n";
+        // A single value follows its label. Several values get a line each.
         if let [value] = &values[..] {
             text += &wrap(&format!("{label} "), value);
         } else {
@@ -191,6 +200,25 @@ fn add_image_update(text: &mut String, update: &ImageUpdate) {
     add_line(text, "  Next step", &update.remedy);
 }
 
+fn add_resources_and_placement(text: &mut String, service: &Service) {
+    let Some(template) = service.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
+    let resources = template.resources.unwrap_or_default();
+    let limits = resources.limits.unwrap_or_default();
+    let reserved = resources.reservations.unwrap_or_default();
+    add_line(text, "Limits", &format_resources(limits.nano_cpus, limits.memory));
+    add_line(text, "Reservations", &format_resources(reserved.nano_cpus, reserved.memory));
+    let Some(placement) = &template.placement else { return };
+    add_line(text, "Constraints", &placement.constraints.join(", "));
+    for rule in &placement.affinities {
+        let preference = if rule.preferred { " (not required)" } else { "" };
+        add_line(text, "Affinity", &format!("{}: {}{preference}", rule.distance, rule.service));
+    }
+    if placement.priority != 0 {
+        add_line(text, "Priority", &placement.priority.to_string());
+    }
+}
+
+/// Returns the details of a service, followed by tables of its tasks, its job runs and its versions.
 async fn describe_service(
     client: &Client,
     service: &Service,
@@ -200,6 +228,7 @@ async fn describe_service(
     let mut text = String::new();
     add_line(&mut text, "Service", &service.name);
     add_line(&mut text, "Id", &service.id);
+    // The owner differs only for a container that names its stack in a label.
     if service.owner != service.stack {
         add_line(&mut text, "Stack", &service.owner);
     }
@@ -207,6 +236,7 @@ async fn describe_service(
     add_line(&mut text, "Schedule", &describe_schedule(service));
     add_line(&mut text, "Parameters", &service.parameters().join(", "));
     let image = service_image(service);
+    // If the image does not fit in one line, its digest gets a line of its own.
     let fits_one_line = || Style::detect().fits(&format!("{:LABEL_WIDTH$}{image}", ""));
     match image.split_once('@') {
         Some((name, digest)) if !fits_one_line() => {
@@ -225,8 +255,9 @@ async fn describe_service(
     );
     add_line(&mut text, "Scaling", &wharf_proto::display::describe_scaling(service));
     for change in service.scaling.iter().flat_map(|scaling| &scaling.changes) {
-        let line = format!("{} at {}: {}", change.to, format_timestamp(change.at), change.reason);
-        add_line(&mut text, "  Scaled", &format!("{} to {line}", change.from));
+        let line =
+            format!("{} to {} at {}: {}", change.from, change.to, format_timestamp(change.at), change.reason);
+        add_line(&mut text, "  Scaled", &line);
     }
     add_line(&mut text, "Version", &service.template.to_string());
     add_line(&mut text, "Updated", &format_timestamp(service.updated));
@@ -235,23 +266,7 @@ async fn describe_service(
             format!("{} (version {} to {}) {}", rollout.state, rollout.from, rollout.to, rollout.message);
         add_line(&mut text, "Rollout", rollout_text.trim_end());
     }
-    if let Some(template) = service.spec.as_ref().and_then(|spec| spec.template.as_ref()) {
-        let resources = template.resources.unwrap_or_default();
-        let limits = resources.limits.unwrap_or_default();
-        let reserved = resources.reservations.unwrap_or_default();
-        add_line(&mut text, "Limits", &format_resources(limits.nano_cpus, limits.memory));
-        add_line(&mut text, "Reservations", &format_resources(reserved.nano_cpus, reserved.memory));
-        if let Some(placement) = &template.placement {
-            add_line(&mut text, "Constraints", &placement.constraints.join(", "));
-            for rule in &placement.affinities {
-                let preference = if rule.preferred { " (not required)" } else { "" };
-                add_line(&mut text, "Affinity", &format!("{}: {}{preference}", rule.distance, rule.service));
-            }
-            if placement.priority != 0 {
-                add_line(&mut text, "Priority", &placement.priority.to_string());
-            }
-        }
-    }
+    add_resources_and_placement(&mut text, service);
     networks::add_service_addresses(service, networks, &mut text);
     for route in describe_routes(routes, service) {
         add_line(&mut text, "Route", &route);

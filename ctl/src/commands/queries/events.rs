@@ -42,9 +42,10 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
 }
 
 /// Returns whether an event is about one of the named objects, or about a part of it, see [`concerns`]. Names
-/// without a stack match in all stacks. Without names, all events match.
+/// without a stack match in all stacks: `web` matches `shop/web`. Without names, all events match.
 fn is_about(event: &Event, names: &[String]) -> bool {
     let without_stack = |name: &str| name.split_once('/').map(|(_, short)| short.to_owned());
+    // A copy of the event with the stack removed from its names.
     let short = without_stack(&event.name).map(|name| Event {
         name,
         service: without_stack(&event.service).unwrap_or_default(),
@@ -60,7 +61,8 @@ fn is_about(event: &Event, names: &[String]) -> bool {
 /// Returns whether an event is about the object with this full name or about a part of it: a service or task
 /// of a stack, or a task of a service.
 pub(super) fn concerns(event: &Event, name: &str) -> bool {
-    // Containers that belong to a stack by a label have their names in the stack `run`.
+    // A container that names its stack in a label is called `run/NAME`, so only the field `stack` shows where
+    // it belongs.
     if !event.stack.is_empty()
         && event.stack == name
         && matches!(event.kind(), Some(Kind::Service | Kind::Task))
@@ -72,9 +74,9 @@ pub(super) fn concerns(event: &Event, name: &str) -> bool {
     is_object_or_in_stack || event.service == name || is_legacy_task_event(event, rest)
 }
 
-/// Guesses whether a task's event from a controller of version 0.1.0, which does not send the service,
-/// belongs to a service. `rest` is the task's name after the service's. For `shop/my.app.1` and `shop/my`,
-/// the guess can be wrong.
+/// Guesses whether a task's event belongs to a service, for controllers of version 0.1.0, which do not send
+/// the service. `rest` is what follows the service's name in the task's name: `.3` for `shop/web.3` and
+/// `shop/web`. The guess is wrong for a task such as `shop/my.app.1` and the service `shop/my`.
 fn is_legacy_task_event(event: &Event, rest: &str) -> bool {
     event.service.is_empty() && event.kind() == Some(Kind::Task) && rest.starts_with('.')
 }

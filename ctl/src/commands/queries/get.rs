@@ -1,4 +1,6 @@
 //! `wharf get`: lists objects of one kind, and watches for changes.
+//!
+//! Most kinds are listed with a `GetRequest`. Routes, certificates and images have calls of their own.
 
 use super::states;
 use crate::{
@@ -32,6 +34,7 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
             return super::routes::list(client, &args).await;
         }
     } else if args.kind.has_own_call {
+        // The only other kind with its own call is images.
         if args.watch || !args.names.is_empty() {
             return Err(Failure::usage(
                 "images cannot be selected by name or watched; to list them, use: wharf image ls",
@@ -41,16 +44,16 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
     }
     let kind = args.kind.kind;
     let lists_jobs = *args.kind == JOBS;
-    let mut base = GetRequest {
+    let mut filters = GetRequest {
         node: args.node.unwrap_or_default(),
         stale: args.stale,
         all: args.all,
         ..names::select_stack(kind, args.stack.unwrap_or_default())
     };
     if let Some(service) = &args.service {
-        base.service = names::resolve_service(client, service).await?;
+        filters.service = names::resolve_service(client, service).await?;
     }
-    let mut requests = build_requests(client, kind, &args.names, &base).await?;
+    let mut requests = build_requests(client, kind, &args.names, &filters).await?;
     if args.watch {
         if lists_jobs {
             return Err(Failure::usage(
@@ -88,35 +91,39 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
     }
 }
 
-/// Returns the requests for the objects that the names refer to, including the services of a stack and the
-/// tasks of a service.
+/// Returns the requests for the objects that the names refer to. `filters` is a request with the user's other
+/// options.
+///
+/// In a list of services or tasks, the name of a stack stands for all its services or tasks. In a list of
+/// tasks, the name of a service stands for its tasks. Each such name needs a request of its own.
 async fn build_requests(
     client: &Client,
     kind: Kind,
     names: &[String],
-    base: &GetRequest,
+    filters: &GetRequest,
 ) -> Result<Vec<GetRequest>> {
     if !matches!(kind, Kind::Task | Kind::Service) {
-        return Ok(vec![GetRequest { names: names.to_vec(), ..base.clone() }]);
+        return Ok(vec![GetRequest { names: names.to_vec(), ..filters.clone() }]);
     }
     let mut names_of_kind = Vec::new();
     let mut requests = Vec::new();
     for name in names::resolve(client, names).await? {
         match name {
             ResolvedName::Stack(stack) => {
-                let GetRequest { stack, by_owner, .. } = names::select_stack(base.kind(), stack);
-                requests.push(GetRequest { stack, by_owner, ..base.clone() });
+                // `by_owner` also selects the containers that only name the stack in a label.
+                let GetRequest { stack, by_owner, .. } = names::select_stack(filters.kind(), stack);
+                requests.push(GetRequest { stack, by_owner, ..filters.clone() });
             }
             ResolvedName::Service(service) if kind == Kind::Task => {
-                requests.push(GetRequest { service, ..base.clone() });
+                requests.push(GetRequest { service, ..filters.clone() });
             }
             ResolvedName::Service(name) | ResolvedName::Task(name) => names_of_kind.push(name),
         }
     }
-    // Named objects come before the parts of stacks and services. Without names, this request selects all
-    // objects.
+    // The request for directly named objects comes first. If the user has given no names at all, it is the
+    // only request, and selects all objects.
     if !names_of_kind.is_empty() || requests.is_empty() {
-        requests.insert(0, GetRequest { names: names_of_kind, ..base.clone() });
+        requests.insert(0, GetRequest { names: names_of_kind, ..filters.clone() });
     }
     Ok(requests)
 }
@@ -174,7 +181,8 @@ pub fn print_list(objects: &[Object], format: Format) -> Result<()> {
     output::print_objects(objects, format)
 }
 
-/// Prints the services that are jobs of stacks.
+/// Prints the services that are jobs. The containers of `wharf run`, which are in the stack `run`, are left
+/// out.
 fn print_jobs(mut services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
     services.retain(|object| match &object.object {
         Some(object::Object::Service(service)) => service.is_job() && service.stack != RUN_STACK,

@@ -56,10 +56,11 @@ async fn fetch(client: &Client, kind: Kind, name: String) -> Result<Vec<Object>>
     client.get(&GetRequest { names: vec![name], all: true, ..list_request(kind) }).await
 }
 
-/// Returns the stack, service or task of this name. If there is none, returns the first object of another
-/// kind.
+/// Returns the stack, service or task of this name. If there is none, searches the other kinds in turn, and
+/// returns the first match.
 async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
     let named = names::resolve_object(client, target).await;
+    // The error to return if no other kind has the name either.
     let not_found = match named {
         Ok(Some(ResolvedName::Stack(name))) => return fetch(client, Kind::Stack, name).await,
         Ok(Some(ResolvedName::Service(name))) => return fetch(client, Kind::Service, name).await,
@@ -69,8 +70,9 @@ async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
             found => return found,
         },
         Ok(None) => Failure::missing("service or task", target),
-        // The name of a node or registry, such as `docker.io`, looks like the name of a task. The part before
-        // a dot may even be the name of several services.
+        // The name of a node or registry, such as `docker.io`, is taken for a task of the service `docker`.
+        // That service may be missing (`NOT_FOUND`) or ambiguous (`USAGE`), so both errors let the search
+        // continue.
         Err(failure) if target.contains('.') && matches!(failure.exit_code, NOT_FOUND | USAGE) => failure,
         Err(failure) => return Err(failure),
     };
@@ -79,7 +81,7 @@ async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
     });
     for kind in PREFERRED_KINDS.into_iter().chain(others) {
         match fetch(client, kind, target.to_owned()).await {
-            // Older controllers reject kinds that they do not support.
+            // Try the next kind. `USAGE` comes from older controllers that do not support this one.
             Err(failure) if matches!(failure.exit_code, NOT_FOUND | USAGE) => {}
             found => return found,
         }

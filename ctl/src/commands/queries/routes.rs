@@ -1,4 +1,6 @@
-//! `wharf get routes` and `wharf get certificates`, and the routes that `wharf apply` prints.
+//! `wharf get routes` and `wharf get certificates`, and the routes that `wharf apply` prints. A route tells
+//! the cluster's HTTP proxies which requests go to a service. The certificates are those for the host names
+//! of routes.
 
 use super::states::{explain_route, read_problems};
 use crate::{
@@ -21,24 +23,34 @@ const PROBLEM_WIDTH: usize = 70;
 pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
     let stack = args.stack.as_deref().unwrap_or_default();
     if *args.kind == ROUTES {
-        let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;
-        let mut routes = select(routes, &args.names)?;
-        // Scripts get the routes in the order in which a request is compared with them.
-        if matches!(args.output, Format::Table | Format::Wide) {
-            routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
-            let listed = read_problems(client).await.unwrap_or_default();
-            for route in routes.iter_mut().filter(|route| route.problem.is_empty()) {
-                route.problem = explain_route(&listed, &format!("{}/{}", route.stack, route.name));
-            }
-        }
-        print_list(&routes, args.output)?;
-        if args.names.is_empty() {
-            for problem in &problems {
-                eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
-            }
-        }
-        return Ok(());
+        list_routes(client, stack, args).await
+    } else {
+        list_certificates(client, stack, args).await
     }
+}
+
+async fn list_routes(client: &Client, stack: &str, args: &Get) -> Result<()> {
+    let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;
+    let mut routes = select(routes, &args.names)?;
+    // Only tables are sorted by name. Scripts get the routes in the order in which the proxy tries them.
+    if matches!(args.output, Format::Table | Format::Wide) {
+        routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
+        // If a route reports no problem itself, show the one that `wharf status` has for it.
+        let cluster_problems = read_problems(client).await.unwrap_or_default();
+        for route in routes.iter_mut().filter(|route| route.problem.is_empty()) {
+            route.problem = explain_route(&cluster_problems, &format!("{}/{}", route.stack, route.name));
+        }
+    }
+    print_list(&routes, args.output)?;
+    if args.names.is_empty() {
+        for problem in &problems {
+            eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
+        }
+    }
+    Ok(())
+}
+
+async fn list_certificates(client: &Client, stack: &str, args: &Get) -> Result<()> {
     let mut certificates = fetch_certificates(client).await?.certificates;
     certificates
         .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
@@ -66,6 +78,7 @@ pub(crate) async fn fetch_certificates(client: &Client) -> Result<SiteCertificat
     client.call_proxy(async |mut api| api.list_site_certificates(ListSiteCertificatesRequest {}).await).await
 }
 
+/// Returns the items with these names, or all items without names. Fails for a name that no item has.
 fn select<T: Described>(mut items: Vec<T>, names: &[String]) -> Result<Vec<T>> {
     if let Some(missing) = names.iter().find(|wanted| !items.iter().any(|item| item.name() == **wanted)) {
         return Err(Failure::not_found(format!(
@@ -99,7 +112,8 @@ fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> R
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<()> {
-    // The stack runs, so older controllers or a change of the leader are not a failure.
+    // The stack already runs, so the command must not fail because of an older controller or a change of the
+    // leader.
     let Ok(Routes { routes, .. }) = fetch_routes(client, stack).await else { return Ok(()) };
     let urls = routes
         .iter()
@@ -108,11 +122,11 @@ pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<(
     let urls: std::collections::BTreeSet<_> = urls.collect();
     let Some(width) = urls.iter().map(|(service, _)| service.len()).max() else { return Ok(()) };
     print_line("Routes:")?;
-    // A redirect to HTTPS needs no line of its own.
-    let is_repeated = |service, url: &String| {
+    // An HTTP URL is left out if the service also has it with HTTPS, because it then only redirects there.
+    let has_https_twin = |service, url: &String| {
         url.starts_with("http:") && urls.contains(&(service, &url.replacen("http:", "https:", 1)))
     };
-    for (service, url) in urls.iter().filter(|(service, url)| !is_repeated(*service, url)) {
+    for (service, url) in urls.iter().filter(|(service, url)| !has_https_twin(*service, url)) {
         print_line(&format!("  {service:width$}  {}", sanitize(url)))?;
     }
     let certificates = fetch_certificates(client).await.unwrap_or_default().certificates;
@@ -139,10 +153,14 @@ pub(crate) async fn warn_about_dependent_routes(client: &Client, stacks: &[&str]
     // stack or service that they need.
     let mut dependents = std::collections::BTreeMap::<_, std::collections::BTreeSet<_>>::new();
     for helper in helpers.iter().filter(|helper| !stacks.contains(&helper.route_stack.as_str())) {
-        let removed = [(stacks, &helper.stack), (services, &helper.service)];
-        let Some((_, name)) = removed.into_iter().find(|(names, name)| names.contains(&name.as_str())) else {
+        let name = if stacks.contains(&helper.stack.as_str()) {
+            &helper.stack
+        } else if services.contains(&helper.service.as_str()) {
+            &helper.service
+        } else {
             continue;
         };
+        // The controller leaves out the name of a route that the user may not see.
         dependents.entry(name).or_default().insert(match helper.route.as_str() {
             "" => "some that you may not see".to_owned(),
             route => format!("{}/{}", helper.route_stack, sanitize(route)),

@@ -1,4 +1,5 @@
-//! Adds states from the list of problems to the tables of other objects.
+//! Adds the column STATE, such as "failing", to the tables of services and stacks, and explains broken
+//! routes. Both are derived from the cluster's problems, which are what `wharf status` lists.
 
 use crate::{
     client::{Client, into_services, list_request},
@@ -12,7 +13,7 @@ use wharf_proto::{
     v1::{Kind, Object, Problem, object},
 };
 
-/// Longest wait for the problems. The table is more important.
+/// Longest wait for the problems. After it, the table is printed without states.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the problems that the user may see, or `None` if they cannot be read.
@@ -40,7 +41,8 @@ pub(super) async fn print_with_states(
             object::Object::Service(service) => judge_service(service, problems),
             object::Object::Stack(stack) => {
                 let own = services.iter().filter(|service| {
-                    // Older controllers name no owner.
+                    // `owner` also covers containers that name their stack in a label. Older controllers do
+                    // not send it.
                     service.owner == stack.name || (service.owner.is_empty() && service.stack == stack.name)
                 });
                 judge_stack(&stack.name, own, problems)

@@ -1,4 +1,7 @@
 //! `wharf status`: the problems of the cluster, with their reasons and remedies.
+//!
+//! The list has the worst problem first. A problem can be the consequence of another one, and is then shown
+//! below it. If the list may lack problems, its field `incomplete` says why.
 
 use crate::{
     cli::{Format, Status},
@@ -27,7 +30,7 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
     let stack = args.stack.as_deref().unwrap_or_default();
     let mut list = list_problems(client, stack).await?;
     if !stack.is_empty() && list.problems.is_empty() {
-        // A misspelled name must not look healthy.
+        // This fails if the stack does not exist, so that a misspelled name does not look healthy.
         client.get(&GetRequest { names: vec![stack.to_owned()], ..list_request(Kind::Stack) }).await?;
     }
     print_list(&list, args)?;
@@ -98,9 +101,10 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
     if !matches!(args.output, Format::Table | Format::Wide) {
         return print_list(after, args);
     }
+    // Round down to whole seconds.
     let time = format_timestamp(now_millis() / 1000 * 1000);
     let mut lines = Vec::new();
-    // An incomplete list says nothing about the problems that it lacks.
+    // If the new list is incomplete, a problem that it lacks may still exist, so it is shown as unknown.
     for ended in before.problems.iter().filter(|old| after.problems.iter().all(|new| new.id != old.id)) {
         let verb = if after.incomplete.is_empty() { "ended" } else { "unknown" };
         lines.push(Style::detect().wrap(
@@ -115,7 +119,8 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
     for begun in after.problems.iter().filter(|new| !before.problems.iter().any(|old| is_same(old, new))) {
         lines.push(format_problem(begun, "", &format!("{time} ")));
     }
-    // Only a reason has changed.
+    // Print nothing if only details have changed, such as a reason. If the lists are equal, the connection
+    // has just come back, and the summary is printed to show that.
     if lines.is_empty() && before != after && before.incomplete == after.incomplete {
         return Ok(());
     }
@@ -123,7 +128,8 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
     print_line(&lines.join("\n"))
 }
 
-/// `time` precedes the first line, after the indent.
+/// Returns the lines of a problem: its title, reason, details and remedies. `time` precedes the first line,
+/// after the indent.
 fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let mut facts = vec![sanitize(&problem.id)];
     if problem.since > 0 {
@@ -164,6 +170,8 @@ fn choose_ink(problem: &Problem) -> Ink {
     if problem.severity() == Severity::Critical { Ink::Red } else { Ink::Yellow }
 }
 
+/// Returns the last line, which counts the problems that are no consequence of another one. It begins with
+/// `start`.
 fn summarize(list: &Problems, start: &str) -> String {
     let worst = list.problems.first().map_or(Ink::Plain, choose_ink);
     let (ink, mut verdict) = match split_consequences(&list.problems).len() {

@@ -7,6 +7,9 @@
 //!    names keep working, and give it that registry's other roles.
 //!
 //! The command can be repeated after a failure in any step.
+//!
+//! A registry is known by its `host`, which is part of image names. It can have several replicas: the
+//! `primary` serves that name, and the standbys copy it. A mirror is another registry that nodes try first.
 
 use crate::{
     cli::ReplaceRegistry,
@@ -45,24 +48,13 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
         ));
     }
     let registries = Registries::fetch(client).await?;
-    // Refuse if the registry is not lost. After an earlier run, the answer may come from its replacement, as
-    // a mirror or as the new primary.
-    let has_mirrors = registries.list().any(|registry| registry.host == lost && !registry.mirrors.is_empty());
-    let is_promoted = registries.list().any(|registry| registry.host == lost && registry.primary == new);
-    let is_unreplaced = lost != new && !has_mirrors && !is_promoted;
-    if is_unreplaced && check_registry(client, &lost).await.is_ok() {
+    // Refuse if the registry is not lost. But an answer proves nothing if it may come from the replacement.
+    if !may_answer_from_replacement(&registries, &lost, &new) && check_registry(client, &lost).await.is_ok() {
         return Err(Failure::failed(format!(
             "registry {lost} still answers, and only the images of services would be copied; nothing was changed"
         )));
     }
-    // A replica continues under the name of the lost registry.
-    let is_replica = registries.list().any(|registry| {
-        let mut replicas = [&registry.host, &registry.primary]
-            .into_iter()
-            .chain(&registry.standbys)
-            .chain(&registry.standbys_behind);
-        registry.host == lost && !registry.primary.is_empty() && replicas.any(|address| *address == new)
-    });
+    let is_replica = is_replica_of(&registries, &lost, &new);
     if let Some(machine) = &machine {
         machine.describe_plan().iter().try_for_each(|line| print_line(line))?;
     }
@@ -70,6 +62,8 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
     if let Some(machine) = &machine {
         machine.start_registry(client, None).await?;
     }
+    // From here on, `new` is the name in image names. A promoted replica continues under the lost registry's
+    // name.
     let new = if is_replica {
         promote(client, &lost, &new).await?;
         lost.clone()
@@ -79,17 +73,7 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
     wait_for_answer(client, &new).await?;
     let failures = fill(client, &lost, &new).await?;
     if lost != new {
-        for request in plan_settings(&registries, &lost, &new) {
-            client.write(request, async |mut api, request| api.set_registry(request).await).await?;
-        }
-        print_line(&format!("registry {new} replaces {lost}"))?;
-        if client.has_stored_context() && client.registry.as_deref() == Some(lost.as_str()) {
-            let context = client.context.clone();
-            let host = new.clone();
-            Contexts::open()?.update_settings(|settings| drop(settings.registries.insert(context, host)))?;
-            print_line(&format!("context {} uses it", client.context))?;
-        }
-        print_line(&format!("on other computers, run: wharf context set NAME --registry {new}"))?;
+        switch_to_new_name(client, &registries, &lost, &new).await?;
     }
     match failures {
         0 => Ok(()),
@@ -100,7 +84,43 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
     }
 }
 
-/// Makes a replica the primary. The leader refuses that until it has missed the primary for some seconds.
+/// Returns whether a request for the registry `lost` may be answered by its replacement: because both have
+/// the same address, or because an earlier run may have added a mirror or promoted the replacement.
+fn may_answer_from_replacement(registries: &Registries, lost: &str, new: &str) -> bool {
+    let has_mirrors = registries.list().any(|registry| registry.host == lost && !registry.mirrors.is_empty());
+    let is_promoted = registries.list().any(|registry| registry.host == lost && registry.primary == new);
+    lost == new || has_mirrors || is_promoted
+}
+
+/// Returns whether the registry `host` is replicated, and `address` is one of its replicas.
+fn is_replica_of(registries: &Registries, host: &str, address: &str) -> bool {
+    registries.list().any(|registry| {
+        let mut replicas = [&registry.host, &registry.primary]
+            .into_iter()
+            .chain(&registry.standbys)
+            .chain(&registry.standbys_behind);
+        registry.host == host && !registry.primary.is_empty() && replicas.any(|replica| replica == address)
+    })
+}
+
+/// Step 4: makes the cluster use `new` in place of `lost`. Also updates the user's context, if it pushes
+/// images to the lost registry.
+async fn switch_to_new_name(client: &Client, registries: &Registries, lost: &str, new: &str) -> Result<()> {
+    for request in plan_settings(registries, lost, new) {
+        client.write(request, async |mut api, request| api.set_registry(request).await).await?;
+    }
+    print_line(&format!("registry {new} replaces {lost}"))?;
+    if client.has_stored_context() && client.registry.as_deref() == Some(lost) {
+        let context = client.context.clone();
+        let host = new.to_owned();
+        Contexts::open()?.update_settings(|settings| drop(settings.registries.insert(context, host)))?;
+        print_line(&format!("context {} uses it", client.context))?;
+    }
+    print_line(&format!("on other computers, run: wharf context set NAME --registry {new}"))
+}
+
+/// Makes a replica the primary. The request is repeated, because the leader refuses it until the old primary
+/// has been silent for some seconds.
 async fn promote(client: &Client, host: &str, address: &str) -> Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
@@ -144,6 +164,7 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     while let Some(reply) = replies.message().await? {
         match reply.reply {
             Some(Reply::Copied(image)) => print_line(&sanitize(&format!("{}: pushed {image}", reply.node)))?,
+            // This reports an image that only a rollback would need, so it is no failure.
             Some(Reply::Progress(text)) => eprintln!("warning: cannot restore {}", sanitize(&text)),
             Some(Reply::Error(text)) => {
                 eprintln!("error: cannot restore {}", sanitize(&text));
@@ -155,8 +176,13 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     Ok(failures)
 }
 
-/// Returns the changes of the settings. Each is complete in itself, so a second run continues after any of
-/// them.
+/// Returns the requests that replace `lost` in the cluster's settings:
+///
+/// * `new` becomes the only mirror of `lost`.
+/// * If `lost` is the default registry or the pull-through cache, `new` takes over these roles.
+/// * In the mirrors of other registries, `new` replaces `lost`, and comes first.
+///
+/// Each request is valid on its own, so a second run can continue after any of them.
 fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegistryRequest> {
     let change = |host: &str| SetRegistryRequest {
         request_id: request_id(),
@@ -168,13 +194,14 @@ fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegis
     let mut requests = vec![set_mirrors(lost, vec![new.to_owned()])];
     for registry in registries.list() {
         if registry.host == lost && (registry.default || registry.cache) {
-            // The cluster takes these roles from the registry that has them.
+            // Only one registry can have each role, so setting it for `new` takes it from `lost`.
             let default = registry.default.then_some(true);
             let cache = registry.cache.then_some(true);
             requests.push(SetRegistryRequest { default, cache, ..change(new) });
         } else if registry.mirrors.iter().any(|mirror| mirror == lost) {
             let others =
                 registry.mirrors.iter().map(String::as_str).filter(|mirror| ![lost, new].contains(mirror));
+            // A registry cannot be its own mirror.
             let mirrors = [new].into_iter().chain(others).filter(|mirror| *mirror != registry.host);
             requests.push(set_mirrors(&registry.host, mirrors.map(str::to_owned).collect()));
         }

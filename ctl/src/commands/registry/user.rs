@@ -143,7 +143,8 @@ impl Registry {
                  HOST:PORT",
             )
         })?;
-        // `None`: the cluster's settings say which registries have no TLS.
+        // No registry is marked as plain HTTP here (`None`), because the cluster's settings say which ones
+        // have no TLS.
         let connection = RegistryClient::new(registry_options(Some(client), None));
         connection.update_settings(Registries::fetch(client).await?.settings());
         Ok(Registry { client: connection, host: parse_host(&registry)? })

@@ -1,4 +1,5 @@
-//! `wharf job`: starts and cancels the runs of jobs with parameters.
+//! `wharf job`: starts and cancels runs of jobs. A run is one numbered execution of a job, with values for
+//! the job's parameters. Runs wait in a queue until they can start.
 
 use crate::{
     cli::JobCommand,
@@ -65,11 +66,13 @@ async fn follow_run(client: &Client, name: &str, number: u64) -> Result<()> {
     let request = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Service) };
     let mut updates = pin!(Watch::new(client, request).updates());
     let mut printed = String::new();
+    // Id of the job that is followed; `None` until the watch has reported it.
     let mut job_id = None;
     while let Some(update) = updates.next().await {
         let (found, is_removed) = match update? {
             Update::Set(found) => (found, false),
             Update::Removed(found) => (found, true),
+            // `Listed` ends the initial list. If that list lacked the job, it has been removed.
             Update::Listed if job_id.is_none() => break,
             Update::Listed => continue,
         };
@@ -113,6 +116,7 @@ fn describe_run(job: &Service, run: &JobRun) -> String {
         Some(ExecutionState::Waiting) => {
             parts.push(format!("place {} in the queue", job.runs.iter().filter(is_ahead).count() + 1));
         }
+        // If its tasks have no node, show the reason.
         Some(ExecutionState::Running) => parts.extend(job.unplaced.values().next().cloned()),
         _ => {}
     }

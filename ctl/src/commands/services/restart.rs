@@ -26,7 +26,8 @@ use wharf_proto::v1::{
 pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Duration) -> Result<()> {
     let mut single_tasks = Vec::new();
     let mut services = Vec::new();
-    // The restart of a stack must not start its nightly jobs.
+    // The name of a stack stands for its services, except for jobs that run by schedule or on request.
+    // Otherwise the restart of a stack would start its nightly jobs.
     let is_restarted = |service: &Service| !service.has_runs();
     for named in names::resolve_services_and_tasks(client, &args.targets, is_restarted).await? {
         match named {
@@ -35,23 +36,28 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
             ResolvedName::Stack(name) | ResolvedName::Task(name) => single_tasks.push(name),
         }
     }
-    let mut followed: BTreeSet<String> = services.iter().cloned().collect();
+    // The named services, and the services of the named tasks.
+    let mut affected: BTreeSet<String> = services.iter().cloned().collect();
     let mut tasks = Vec::new();
     if !single_tasks.is_empty() {
         let request = GetRequest { names: single_tasks.clone(), all: true, ..list_request(Kind::Task) };
         tasks = into_tasks(client.get(&request).await?);
-        followed.extend(tasks.iter().map(|task| task.service.clone()));
+        affected.extend(tasks.iter().map(|task| task.service.clone()));
     }
-    let containers = select_containers(client, &followed).await?;
-    followed.retain(|service| !containers.contains(service));
+    // Standalone containers are restarted by their nodes, so they are taken out of the requests to the
+    // leader.
+    let containers = select_containers(client, &affected).await?;
     services.retain(|service| !containers.contains(service));
-    single_tasks.retain(|name| {
-        !tasks
+    let is_container_task = |name: &String| {
+        tasks
             .iter()
             .any(|task| (task.name == *name || task.id == *name) && containers.contains(&task.service))
-    });
+    };
+    single_tasks.retain(|name| !is_container_task(name));
 
-    let followed: Vec<String> = followed.into_iter().collect();
+    // The services whose new tasks are awaited. The wait ignores the failures that `before` records.
+    let followed: Vec<String> =
+        affected.into_iter().filter(|service| !containers.contains(service)).collect();
     let before = follow::record_state_of_services(client, &followed).await?;
     for service in services {
         let request = RestartServiceRequest { request_id: request_id(), service };
@@ -77,19 +83,21 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     follow::wait_until_running(client, &Scope::Services(followed), &before, wait_timeout).await
 }
 
-/// Returns the services that are standalone containers.
+/// Returns the services that are standalone containers. The cluster keeps each of them as a service in the
+/// stack `run`.
 async fn select_containers(client: &Client, services: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let is_run = |service: &String| service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK);
-    if !services.iter().any(is_run) {
+    let is_in_run_stack =
+        |service: &String| service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK);
+    if !services.iter().any(is_in_run_stack) {
         return Ok(BTreeSet::new());
     }
     let request = GetRequest { stack: RUN_STACK.to_owned(), ..list_request(Kind::Service) };
-    let runs = into_services(client.get(&request).await?);
-    let containers = runs.into_iter().filter(is_container).map(|service| service.name);
+    let candidates = into_services(client.get(&request).await?);
+    let containers = candidates.into_iter().filter(is_container).map(|service| service.name);
     Ok(containers.filter(|name| services.contains(name)).collect())
 }
 
-/// Returns whether a service is a standalone container. Only these have a lifecycle.
+/// Returns whether a service is a standalone container. Only their specs have the field `lifecycle`.
 fn is_container(service: &Service) -> bool {
     let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
     template.and_then(|template| template.container.as_ref()).is_some_and(|spec| spec.lifecycle.is_some())

@@ -1,4 +1,8 @@
-//! `wharf rollout`: shows, promotes and reverts updates of a service, and restarts its tasks.
+//! `wharf rollout`: shows, promotes and reverts updates of a service, and restarts its tasks. To promote is
+//! to continue an update that waits after its first new tasks (the canaries).
+//!
+//! Each change first records the state of the service (`before`), so that the wait for its tasks can ignore
+//! earlier failures.
 
 use crate::commands::{
     source,
@@ -117,6 +121,7 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
         "{name}: {} (version {} to {}), {} of {} tasks updated{message}",
         rollout.state, rollout.from, rollout.to, service.up_to_date, service.desired
     ))?;
+    // A rollout that has stopped or was rolled back is a failure, unless a user has requested the rollback.
     match rollout.state() {
         Some(RolloutState::RolledBack | RolloutState::Paused | RolloutState::RollbackPaused)
             if !is_requested_rollback(rollout) =>
@@ -144,8 +149,9 @@ fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: For
     }
 }
 
-/// Returns a table of the versions of a service, with the differences from the previous version. `commits`
-/// are the commits that a source has applied, by time.
+/// Returns a table of the versions of a service, with the differences from the previous version. If the stack
+/// follows a Git repository, `commits` has the applied commits by the time of their change, which is also the
+/// creation time of a version.
 pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
     if !commits.is_empty() {

@@ -19,7 +19,8 @@ use crate::{
 use std::time::Duration;
 use wharf_client::images::{CurrentImages, ShortNames};
 use wharf_proto::v1::{
-    ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlanStackRequest, PlanStackResponse, StackSpec,
+    ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlanStackRequest, PlanStackResponse, PlannedNote,
+    StackSpec,
 };
 
 /// Shows the plan for a changed service, asks for confirmation, applies the change, and waits until the new
@@ -42,32 +43,10 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     }
     let services = [(short_name.to_owned(), spec)].into();
     let mut changed = StackSpec { name: stack.to_owned(), services, ..StackSpec::default() };
-    let mut notes = Vec::new();
-    if let Some(image) = &args.image {
-        let registries = Registries::fetch(client).await?;
-        let full_name = registries.resolve_image(client, image).await?;
-        let set_image = |changed: &mut StackSpec, name: &String| {
-            for image in wharf_client::images::list_images(changed) {
-                image.container.image.clone_from(name);
-            }
-        };
-        set_image(&mut changed, image);
-        let short_names = ShortNames::find(&mut changed);
-        set_image(&mut changed, &full_name);
-        let current = CurrentImages::fetch(client, stack).await?;
-        let moves = short_names.list_moves(&mut changed, &current, registries.list());
-        if args.plan {
-            image_names::warn_about_moves(&moves);
-        } else {
-            image_names::confirm_moves(&moves, args.yes).await?;
-        }
-        // Adds the digest of the tag, so that all tasks run the same image.
-        let unpinned = pin::pin_images(client, &registries, &mut changed, args.resolve_image).await?;
-        if let Some(missing) = unpinned.missing.first() {
-            return Err(Failure::not_found(format!("{}; nothing was changed", missing.cause)));
-        }
-        notes = unpinned.notes;
-    }
+    let notes = match &args.image {
+        Some(image) => change_image(client, &mut changed, image, &args).await?,
+        None => Vec::new(),
+    };
     let mut planned = request_update_plan(client, &changed).await?;
     planned.notes.extend(notes);
     if planned.version != version {
@@ -94,6 +73,45 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     }
     follow::wait_until_running(client, &Scope::Services(vec![name.clone()]), &before, wait_timeout).await?;
     published::check_service_ports(client, stack, &name).await
+}
+
+/// Gives the service in `changed` a new image, with its registry and digest. Returns notes for the plan.
+///
+/// # Errors
+/// If the image does not exist, or would come from another registry than before and the user does not agree.
+async fn change_image(
+    client: &Client,
+    changed: &mut StackSpec,
+    image: &str,
+    args: &Update,
+) -> Result<Vec<PlannedNote>> {
+    let registries = Registries::fetch(client).await?;
+    let full_name = registries.resolve_image(client, image).await?;
+    // `ShortNames` records whether the user has left out the registry, so it must see the name as it was
+    // typed.
+    set_image(changed, image);
+    let short_names = ShortNames::find(changed);
+    set_image(changed, &full_name);
+    // A move means that such a name now leads to another registry, which may have a stranger's image.
+    let current = CurrentImages::fetch(client, &changed.name).await?;
+    let moves = short_names.list_moves(changed, &current, registries.list());
+    if args.plan {
+        image_names::warn_about_moves(&moves);
+    } else {
+        image_names::confirm_moves(&moves, args.yes).await?;
+    }
+    // Adds the digest of the tag, so that all tasks run the same image.
+    let unpinned = pin::pin_images(client, &registries, changed, args.resolve_image).await?;
+    if let Some(missing) = unpinned.missing.first() {
+        return Err(Failure::not_found(format!("{}; nothing was changed", missing.cause)));
+    }
+    Ok(unpinned.notes)
+}
+
+fn set_image(changed: &mut StackSpec, name: &str) {
+    for image in wharf_client::images::list_images(changed) {
+        name.clone_into(&mut image.container.image);
+    }
 }
 
 fn change_container(container: &mut ContainerSpec, args: &Update) {

@@ -1,4 +1,5 @@
-//! Turns the options of `wharf source add` and `set` into a request.
+//! Turns the options of `wharf source add` and `set` into a request. A source is a Git repository that a
+//! stack follows.
 
 use crate::{
     cli::SourceSettings,
@@ -15,15 +16,17 @@ pub(super) fn create_request(
     current: v1::SourceSettings,
     given: SourceSettings,
 ) -> Result<SetSourceRequest> {
+    // A list that is not given stays as it is. An empty value, as in `--profile ""`, clears it.
     let choose_list = |given: Vec<String>, current: Vec<String>| {
         if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
     };
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // A source follows either a branch or tags.
+    // A source follows either a branch or tags, so setting one clears the other.
     let (branch, tags) = match (given.branch, given.tags) {
         (None, None) => (current.branch, current.tags),
         (branch, tags) => (branch.unwrap_or_default(), tags.unwrap_or_default()),
     };
+    // `./apps//shop/` becomes `apps/shop`.
     let clean_path = |path: String| {
         path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
     };
@@ -46,7 +49,8 @@ pub(super) fn create_request(
         forge_url: given.forge_url.unwrap_or(current.forge_url),
     };
     let read_token = |path: PathBuf| read_text(&path).map(|token| token.trim().to_owned());
-    let read_authorities =
+    // An empty path removes the CA certificates.
+    let read_ca_file =
         |path: String| if path.is_empty() { Ok(String::new()) } else { read_text(&PathBuf::from(path)) };
     Ok(SetSourceRequest {
         request_id: request_id(),
@@ -56,12 +60,13 @@ pub(super) fn create_request(
         forge_token: given.forge_token_file.map(read_token).transpose()?,
         variables: given.variables.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?,
         host_keys: given.host_keys,
-        ca_pem: given.ca_file.map(read_authorities).transpose()?,
+        ca_pem: given.ca_file.map(read_ca_file).transpose()?,
         keep_preview_data: given.keep_preview_data.map(millis),
         ..SetSourceRequest::default()
     })
 }
 
+/// Parses `NAME=VALUE`, or `NAME` alone, which takes the value from this process's environment.
 fn parse_variable(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some(("", _)) => Err(Failure::usage("--var: the name is missing; write NAME=VALUE")),

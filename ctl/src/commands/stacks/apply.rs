@@ -1,4 +1,10 @@
 //! `wharf apply`: creates or updates the stack of a Compose file.
+//!
+//! 1. Load the Compose files (the *project*), decrypt their secrets, and convert them to a spec.
+//! 2. Add a registry to each image name, build the images with `--build`, and pin each image to a digest.
+//! 3. Show the plan, and ask for confirmation.
+//! 4. Upload the existing data of bind mounts, and apply the spec.
+//! 5. Wait until the tasks run, and print where they can be reached.
 
 use super::{
     builds, directories,
@@ -24,13 +30,16 @@ pub(crate) async fn apply<'a>(
     let client = open_client()?;
     let Stack { mut spec, project, completing_services, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
+    // Older controllers would silently ignore settings that they do not know.
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
+    // A move means that an image name without a registry now leads to another registry than before.
     let mut moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
-    // A change of the registry needs no confirmation if this command builds and pushes the image itself.
-    moves.retain(|moved| {
-        !args.build || project.services.get(&moved.service).is_none_or(|service| service.build.is_none())
-    });
+    // That needs no confirmation if this command builds and pushes the image itself.
+    let is_built_now = |name: &String| {
+        args.build && project.services.get(name).is_some_and(|service| service.build.is_some())
+    };
+    moves.retain(|moved| !is_built_now(&moved.service));
     if args.plan {
         image_names::warn_about_moves(&moves);
     } else {
@@ -55,6 +64,7 @@ pub(crate) async fn apply<'a>(
     let has_directories = spec.project.as_ref().is_some_and(|project| !project.mounts.is_empty());
     let stack = spec.name.clone();
     let scope = Scope::for_stack(&spec);
+    // Record the state before the change, so that the wait ignores earlier failures.
     let before = follow::record_state(client, &[&stack]).await?;
     client.apply_stack(spec, planned.version).await?;
     if args.detach {

@@ -45,7 +45,7 @@ pub(crate) async fn build_images(
     // Names that were pushed, with their digests.
     let mut pushed: Vec<(ImageName, String)> = Vec::new();
     for (service, build) in project.sort_builds().map_err(|error| Failure::usage(error.to_string()))? {
-        // The spec has every service of the project, so none is left out.
+        // The spec has every service of the project, so this never skips a build.
         let Some(image) = images.get(service).cloned() else { continue };
         eprintln!("building {image} for {}/{service}", project.name);
         let mut job = build_job(client, registries, image.clone(), project, build)?;
@@ -60,6 +60,8 @@ pub(crate) async fn build_images(
         images.insert(service.to_owned(), format!("{image}@{}", built.digest));
         pushed.extend(names.into_iter().map(|name| (name, built.digest.to_string())));
     }
+    // Add the digest to each image without one that was just built, also for services without a build
+    // section.
     for Image { container, .. } in list_unpinned(spec) {
         let name = container.image.parse::<ImageName>().ok();
         // If several builds push the same name, its tag refers to the last image.
@@ -150,7 +152,8 @@ pub(in crate::commands) fn parse_platforms(texts: &[String]) -> Result<Vec<Platf
     Ok(platforms)
 }
 
-/// Parses the cache image of the option `option`.
+/// Parses the value of `--cache-from` or `--cache-to` into the name of the cache image and the mode. `option`
+/// is the option's name, for the error message.
 pub(in crate::commands) fn parse_cache<'a>(option: &str, text: &'a str) -> Result<(&'a str, CacheMode)> {
     CacheMode::parse_image(text).map_err(|reason| Failure::usage(format!("--{option} {text:?}: {reason}")))
 }

@@ -1,4 +1,6 @@
-//! Steps of `wharf apply` for the writable paths of a project: their existing data, and their conflicts.
+//! Steps of `wharf apply` for writable bind mounts with relative paths, such as `./data`. The cluster keeps
+//! such a mount in a volume. These steps upload the data that the path already has on this machine, and
+//! report conflicts after an update.
 
 use crate::{
     client::{Client, into_volumes},
@@ -11,10 +13,11 @@ use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use wharf_client::project::Upload;
 use wharf_proto::v1::{Kind, PlannedUpload, StackSpec};
 
-/// Asks whether the existing data of mounts is to be uploaded, and does that.
+/// Asks for confirmation of all uploads that the plan lists, and then performs them. So a refusal leaves
+/// nothing half done.
 ///
 /// # Errors
-/// If the user refuses, or the data cannot be read or stored.
+/// If no node can take the data, the user refuses, or the data cannot be read or stored.
 pub(super) async fn upload_data(
     client: &Client,
     spec: &StackSpec,
@@ -54,10 +57,10 @@ pub(super) async fn upload_data(
     Ok(())
 }
 
-/// Warns about conflicts in writable mounts: files for which the project's new version has not been
-/// installed.
+/// Warns about conflicts in writable mounts: files that both the user and a container have changed, so that
+/// the user's new version was not installed.
 pub(super) async fn print_conflicts(client: &Client, stack: &str) {
-    // The stack itself runs, and `wharf status` lists the same.
+    // An error is ignored, because the stack already runs, and `wharf status` lists the same conflicts.
     let volumes = client.get(&select_stack(Kind::Volume, stack.to_owned())).await.unwrap_or_default();
     for problem in into_volumes(volumes).iter().filter_map(wharf_problems::find_conflict_problem) {
         eprintln!(

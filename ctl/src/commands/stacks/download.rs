@@ -1,4 +1,5 @@
-//! `wharf download`: writes the project of a stack, as it was last applied, to a directory.
+//! `wharf download`: writes the project of a stack to a directory. The project is the Compose files and the
+//! files that they refer to, as the last `wharf apply` has stored them in the cluster.
 
 use crate::{
     cli::Download,
@@ -35,6 +36,8 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     }
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    // Another user may have written the project. This removes what could run code on this machine: Git
+    // settings and dangerous variables.
     let warnings = project.prepare_download(&environment.collect());
     project.save(directory).map_err(Failure::of_file("write", directory))?;
     for warning in warnings {
@@ -51,6 +54,7 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
 /// Returns the command that applies the project in `directory`.
 fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> String {
     let input = project.input(stack);
+    // Converts a path in the stored project to a quoted path in `directory`.
     let locate = |path: &Path| {
         quote(&directory.join(path.strip_prefix(project.root()).unwrap_or(path)).to_string_lossy())
     };

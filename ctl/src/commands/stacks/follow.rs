@@ -30,7 +30,9 @@ pub(crate) async fn record_state_of_services(
     Ok(record_state(client, &stacks).await?)
 }
 
-/// Waits as [`rollout::wait_until_running`] does.
+/// Waits until the services in `scope` run their desired tasks, and shows the progress. Failures that are
+/// recorded in `before` are older than the change, and are ignored. [`rollout::wait_until_running`] decides
+/// when the wait ends.
 ///
 /// # Errors
 /// If the tasks do not run. The message contains the reasons, the last log lines of the failed tasks, what
@@ -63,7 +65,8 @@ pub(crate) async fn wait_until_running(
     Err(Failure::failed(error.message))
 }
 
-/// Waits as [`rollout::wait_until_removed`] does.
+/// Waits until the services in `scope` are gone, and shows the progress. `description` names them in the
+/// error.
 ///
 /// # Errors
 /// If the services remain.

@@ -1,4 +1,8 @@
 //! Full image names of a stack: `wharf apply` and `wharf plan` add a registry to image names that have none.
+//!
+//! The same short name can lead to another registry than last time, for example after a change of the
+//! settings. That is called a *move*. It needs the user's consent, because the other registry may have a
+//! stranger's image.
 
 use super::pin::LocalResolver;
 use crate::{
@@ -18,11 +22,16 @@ use wharf_client::images::{
 use wharf_compose::Project;
 use wharf_proto::v1::StackSpec;
 
-/// Replaces the stack's image names by full names. The client's context, which contains its settings for a
-/// cluster, can name a registry. An image name without a registry refers to this one if the stack builds the
-/// image, if one of the stack's services already uses it from there, or if that registry has it. Otherwise,
-/// it refers to the cluster's default registry. Returns the services whose image moves to another registry by
-/// that.
+/// Adds a registry to each image name of the stack that has none, and returns the moves.
+///
+/// The user's context (the stored connection to the cluster) can name a registry. A name refers to this one
+/// if:
+///
+/// * the stack builds the image, or
+/// * one of the stack's services already uses the image from there, or
+/// * that registry has the image.
+///
+/// Otherwise, the name refers to the cluster's default registry.
 ///
 /// # Errors
 /// If an image name is invalid, or a request fails.
@@ -33,7 +42,8 @@ pub(crate) async fn resolve_image_names(
     project: &Project,
 ) -> Result<Vec<ImageProblem>> {
     let short_names = ShortNames::find(spec);
-    // Services without a build section may also use the images that the stack builds.
+    // Built images get the name to which they are pushed. `built` collects those in the context's registry,
+    // because services without a build section may use them too.
     let mut built = BTreeSet::new();
     for Image { service, container } in list_images(spec) {
         if project.services.get(service).is_some_and(|service| service.build.is_some()) {
@@ -45,6 +55,8 @@ pub(crate) async fn resolve_image_names(
     let current = CurrentImages::fetch(client, &spec.name).await?;
     if let Some(host) = &client.registry {
         let preferred = PreferredRegistry { host, default_registry, built };
+        // Add the context's registry where it applies. Each problem is an image for which that registry gave
+        // no answer. That is only harmless if the service already uses the image from the default registry.
         let problems =
             preferred.apply(list_images(spec), &current, &LocalResolver { client, registries }).await;
         let mut warned = BTreeSet::new();
@@ -65,10 +77,13 @@ pub(crate) async fn resolve_image_names(
 
 /// Prints a warning for each image that moves to another registry.
 pub(crate) fn warn_about_moves(moves: &[ImageProblem]) {
-    moves.iter().for_each(|problem| eprintln!("warning: {}", describe_move(problem)));
+    for problem in moves {
+        eprintln!("warning: {}", describe_move(problem));
+    }
 }
 
-/// Asks whether images may move to another registry. `--yes` does not agree to that: scripts always give it.
+/// Asks whether images may move to another registry. With `--yes`, a move is an error, because scripts always
+/// give that option, so it proves no consent.
 ///
 /// # Errors
 /// If an image moves, and the user does not agree or cannot be asked.

@@ -1,5 +1,6 @@
-//! Pins the images of a stack, with this machine's access to their registries, and tells the user of images
-//! without a digest.
+//! Pins the images of a stack: adds the digest to which each tag refers now, so that all nodes run the same
+//! image. The registries are asked from this machine, or else through a node. The user is told about images
+//! that get no digest.
 
 use crate::{
     cli::{RegistryArgs, ResolveImage},
@@ -14,14 +15,16 @@ use wharf_compose::Project;
 use wharf_image::{ImageName, PullError, registry::RegistryError};
 use wharf_proto::v1::{PlannedNote, StackSpec};
 
-/// Time after which a node is asked too. A firewall that drops the packets of this machine gives no error.
+/// Time without an answer after which a node is asked too. If a firewall drops the packets of this machine,
+/// there is no error to react to.
 const NODE_DELAY: Duration = Duration::from_secs(2);
 
 /// Images that have not got the digest of their tag.
 #[derive(Default)]
 pub struct UnpinnedImages {
     pub missing: Vec<MissingImage>,
-    /// Notes for the plan, which shows no change for services that keep their image.
+    /// Warnings for the plan about services that keep their current digest because their tag cannot be
+    /// resolved. The plan would otherwise just show no change for them.
     pub notes: Vec<PlannedNote>,
 }
 
@@ -69,22 +72,32 @@ pub(crate) async fn pin_images(
     }
     let current = CurrentImages::fetch(client, &spec.name).await?;
     let mut images = images::list_unpinned(spec);
+    // Keep only the images whose tags have to be resolved.
     images.retain_mut(|Image { service, container }| {
-        let kept = if resolve_image == ResolveImage::Changed {
-            current.find(service, &container.image)
-        } else {
-            None
-        };
-        if let Some(kept) = kept {
-            container.image.clone_from(kept);
+        // If the name has not changed, the service keeps the digest that it has in the cluster.
+        if resolve_image == ResolveImage::Changed
+            && let Some(pinned) = current.find(service, &container.image)
+        {
+            container.image.clone_from(pinned);
+            return false;
         }
-        // The cluster rejects invalid names, with their location in the stack.
-        kept.is_none() && container.image.parse::<ImageName>().is_ok()
+        // An invalid name is left to the cluster, which rejects it with its location in the stack.
+        container.image.parse::<ImageName>().is_ok()
     });
     let mut problems_by_image: BTreeMap<String, Vec<ImageProblem>> = BTreeMap::new();
     for problem in images::pin_images(images, &current, &LocalResolver { client, registries }).await {
         problems_by_image.entry(problem.image.clone()).or_default().push(problem);
     }
+    Ok(report_problems(&spec.name, problems_by_image))
+}
+
+/// Decides what each unresolved image means for the user. An image has one problem for each service that uses
+/// it.
+///
+/// * The registry gave no clear answer: print a warning, because nodes may still get the image.
+/// * The image is missing or forbidden, but all its services keep their current digest: print a warning.
+/// * The image is missing or forbidden, and a service needs it: return it as missing.
+fn report_problems(stack: &str, problems_by_image: BTreeMap<String, Vec<ImageProblem>>) -> UnpinnedImages {
     let mut missing = Vec::new();
     let mut notes = Vec::new();
     for (image, problems) in problems_by_image {
@@ -92,7 +105,7 @@ pub(crate) async fn pin_images(
         let errors = problems.iter().filter(|problem| problem.is_error);
         let services: Vec<String> = errors.map(|problem| problem.service.clone()).collect();
         notes.extend(problems.iter().filter(|problem| problem.keeps_current).map(|problem| PlannedNote {
-            service: format!("{}/{}", spec.name, problem.service),
+            service: format!("{stack}/{}", problem.service),
             text: format!("{image} was not checked for a newer image, because its tag cannot be resolved"),
             is_warning: true,
         }));
@@ -110,7 +123,7 @@ pub(crate) async fn pin_images(
         }
     }
     missing.sort_by(|one, other| one.services.cmp(&other.services));
-    Ok(UnpinnedImages { missing, notes })
+    UnpinnedImages { missing, notes }
 }
 
 /// Asks registries from this machine, and through a node if that does not suffice.
@@ -126,7 +139,8 @@ impl Resolver for LocalResolver<'_> {
         let name = image.parse::<ImageName>().map_err(|error| unanswered(error.to_string()))?;
         let connection = registry::connect(Some(self.client), name.registry(), &RegistryArgs::default())
             .map_err(|failure| unanswered(failure.message))?;
-        // Only nodes have the cluster's credentials for the registry.
+        // The registry needs a login that only the cluster has. Only nodes get these credentials, so ask a
+        // node.
         if connection.credentials.is_none() && self.registries.has_login(name.registry()) {
             return nodes::resolve_digest(self.client, &name).await;
         }
@@ -136,6 +150,8 @@ impl Resolver for LocalResolver<'_> {
             tokio::time::sleep(NODE_DELAY).await;
             nodes::resolve_digest(self.client, &name).await
         };
+        // Ask from this machine. If that is slow, ask a node too, and take its answer if it finds the digest
+        // first.
         let resolved = tokio::select! {
             resolved = connection.client.resolve_digest(&name, connection.credentials.as_ref()) => resolved,
             Ok(digest) = ask_node_later => return Ok(digest),
@@ -150,6 +166,8 @@ impl Resolver for LocalResolver<'_> {
                 | RegistryError::Unreachable { .. }),
             ) => {
                 let resolved = nodes::resolve_digest(self.client, &name).await;
+                // A clear refusal to the node is the result. For other errors, the error of this machine is
+                // reported.
                 resolved.map_err(|cause| if cause.is_final() { cause } else { unanswered(describe(error)) })
             }
             Err(error) if error.denies_image() => Err(Unresolved::new(Reason::Missing, describe(error))),
@@ -158,7 +176,7 @@ impl Resolver for LocalResolver<'_> {
     }
 
     async fn has_image(&self, image: &str) -> std::result::Result<bool, Unresolved> {
-        // The cluster rejects invalid names.
+        // An invalid name is left to the cluster, which rejects it.
         let Ok(name) = image.parse() else { return Ok(false) };
         registry::has_image(self.client, self.registries, &name).await
     }

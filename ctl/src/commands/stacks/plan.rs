@@ -35,6 +35,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
         crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
+    // A move means that an image name without a registry now leads to another registry than before.
     let moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
@@ -52,9 +53,12 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     }
 }
 
-/// Requests the plan for a stack, and adds notes about its files. For `completing_services`, see [`Stack`].
-/// Warns about new volumes whose names look misspelled. `spec` gets the node of existing data that can be
-/// used in place.
+/// Requests the plan for a stack, and warns about new volumes whose names look misspelled.
+/// `completing_services` are the services that are done when their process exits with code 0, although the
+/// Compose files do not say so.
+///
+/// It can change `spec` in two ways: existing services keep their restart policies, and a mount whose data is
+/// already on a node is tied to that node.
 ///
 /// # Errors
 /// If the request fails.
@@ -78,7 +82,8 @@ pub(crate) async fn request_plan(
     }
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
-    // The controllers name the volumes of relative paths.
+    // Only check the volumes that the user has named. The controllers generate the names of volumes for
+    // relative paths.
     let new_volumes: Vec<&str> = new_volumes
         .map(|volume| volume.name.as_str())
         .filter(|name| spec.volumes.contains_key(*name))
@@ -96,22 +101,32 @@ pub fn print_plan(stack: &str, plan: &PlanStackResponse) -> Result<()> {
 }
 
 fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
-    let remark =
-        |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
     let mut text = match plan.version {
         0 => format!("Stack {stack} is new.\n"),
         version => format!("Stack {stack}, version {version}:\n"),
     };
+    text.push_str(&format_changes(style, plan));
+    text.push_str(&format_placements(style, &plan.placements));
+    text.push_str(&format_remarks(style, plan));
+    if !has_changes(plan) {
+        text.push_str("Nothing changes.\n");
+    }
+    text
+}
+
+/// Returns a line for each service, with its differences, and a line for each other object that changes.
+fn format_changes(style: Style, plan: &PlanStackResponse) -> String {
+    let mut text = String::new();
     let width = plan.changes.iter().map(|change| change.service.len()).max().unwrap_or(0);
     for change in &plan.changes {
-        let effect = match change.action.as_str() {
+        let verb = match change.action.as_str() {
             "create" => Some("starts"),
             "update" => Some("replaces"),
             "scale" => Some("starts or stops"),
             "remove" => Some("stops"),
             _ => None,
         };
-        let effect = match effect {
+        let effect = match verb {
             Some(verb) if change.tasks > 0 => format!("  {verb} {}", count_tasks(change.tasks)),
             _ => String::new(),
         };
@@ -130,12 +145,20 @@ fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  {action}  {} {}", object.kind, sanitize(&object.name));
     }
-    text.push_str(&format_placements(style, &plan.placements));
+    text
+}
+
+/// Returns the remarks below a plan: tasks without a node, notes, and warnings.
+fn format_remarks(style: Style, plan: &PlanStackResponse) -> String {
+    let remark =
+        |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
+    let mut text = String::new();
     for failure in &plan.unplaced {
         // 0 means that no node is suitable for a global service, which has a task on each suitable node.
         let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
         let service = &failure.service;
         let reason = &failure.reason;
+        // Tasks that only wait for another service are no problem.
         text += &if failure.is_wait() {
             remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason)
         } else {
@@ -155,9 +178,6 @@ fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
     }
     for warning in plan.notes.iter().filter(|note| note.is_warning) {
         text += &remark(Ink::Yellow, &format!("Warning on {}:", warning.service), &warning.text);
-    }
-    if !has_changes(plan) {
-        text.push_str("Nothing changes.\n");
     }
     text
 }
@@ -202,6 +222,7 @@ fn format_placements(style: Style, placements: &[PlannedPlacement]) -> String {
     let heading = align("SERVICE", "NODE", "TASKS") + "SLOTS";
     let mut text = format!("Placement of new tasks:\n{}\n", style.paint(Ink::Faint, &heading));
     for ((service, node), tasks) in by_location {
+        // `shop/web.3` becomes `3`.
         let slot =
             |task: &&str| task.strip_prefix(service).unwrap_or(task).trim_start_matches('.').to_owned();
         let mut slots: Vec<String> = tasks.iter().take(MAX_TASKS).map(slot).collect();

@@ -31,6 +31,8 @@ pub(crate) async fn print_published_ports(client: &Client, stack: &str) -> Resul
     }
     let mut nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
     reject_taken_ports(&services, &nodes)?;
+    // The host through which this client reaches its controller is also a good address for the node on that
+    // machine.
     label_connected_node(client, &mut nodes).await;
     let request = GetRequest { stack: stack.to_owned(), ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
@@ -104,24 +106,12 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
     let mut lines = Vec::new();
     for service in services {
         for port in published_ports(service) {
-            // Ports in the mode `ingress` are published on every node, and all others only on the nodes of
-            // the tasks.
-            let mut endpoints: Vec<(&Node, u32)> = if port.mode == PortMode::Ingress.keyword() {
-                let ready = nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
-                ready.filter_map(|node| Some((node, port.published?))).collect()
-            } else {
-                let running = tasks
-                    .iter()
-                    .filter(|task| task.service == service.name && task.state() == Some(TaskState::Running));
-                let published = running.flat_map(|task| {
-                    find_numbers(task, port).into_iter().map(|number| (task.node_id.as_str(), number))
-                });
-                published.filter_map(|(node, published)| Some((*by_id.get(node)?, published))).collect()
-            };
+            let mut endpoints = list_endpoints(service, port, tasks, nodes, &by_id);
             if endpoints.is_empty() {
                 continue;
             }
-            // If some nodes have an address for clients, the addresses of the others are probably private.
+            // Nodes with a public address in `HOST_LABEL` come first, because the addresses of the others are
+            // probably private.
             endpoints.sort_by_key(|&(node, _)| (!node.labels.contains_key(HOST_LABEL), &node.name));
             // A port that is bound to one address of its node is not reachable at the others.
             let host_ip =
@@ -130,7 +120,7 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
                 .iter()
                 .take(MAX_ADDRESSES)
                 .map(|(node, published)| match host_ip {
-                    // Every node has such an address, which leads only to itself.
+                    // A loopback address is the same on every node, so the node's name is added.
                     Some(ip) if is_loopback(ip) => {
                         format!("{} on {}", format_address(ip, *published), node.name)
                     }
@@ -151,9 +141,33 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
     lines
 }
 
-/// Returns the numbers that a port has on the node of a task. Without a published number, these can include
-/// the numbers of other ports with the same target, because tasks do not report which port of the service a
-/// number belongs to.
+/// Returns the nodes on which a port is published, each with the port's number there. A port in the mode
+/// `ingress` is published on every ready node, and any other port only on the nodes of the running tasks.
+fn list_endpoints<'a>(
+    service: &Service,
+    port: &Port,
+    tasks: &[Task],
+    nodes: &'a [Node],
+    nodes_by_id: &BTreeMap<&str, &'a Node>,
+) -> Vec<(&'a Node, u32)> {
+    if port.mode == PortMode::Ingress.keyword() {
+        let ready = nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
+        return ready.filter_map(|node| Some((node, port.published?))).collect();
+    }
+    let running =
+        tasks.iter().filter(|task| task.service == service.name && task.state() == Some(TaskState::Running));
+    let mut endpoints = Vec::new();
+    for task in running {
+        let Some(&node) = nodes_by_id.get(task.node_id.as_str()) else { continue };
+        endpoints.extend(find_numbers(task, port).into_iter().map(|number| (node, number)));
+    }
+    endpoints
+}
+
+/// Returns the numbers under which a task's node publishes a port of the service.
+///
+/// Tasks do not report which port of the service a number belongs to. So if the service leaves the choice of
+/// the number to the node, the result can include the numbers of other ports with the same target.
 fn find_numbers(task: &Task, port: &Port) -> BTreeSet<u32> {
     let may_have_number = |number: u32| match (port.published, &port.among) {
         (Some(published), _) => number == published,
@@ -164,7 +178,8 @@ fn find_numbers(task: &Task, port: &Port) -> BTreeSet<u32> {
         |published: &&PublishedPort| (published.protocol == "udp") == (port.protocol == "udp");
     let mut found: Vec<&PublishedPort> = task.ports.iter().collect();
     found.retain(|published| published.target == port.target && may_have_number(published.published));
-    // Below feature level 4, the cluster does not know the protocols. Then every port counts.
+    // Below feature level 4, tasks do not report protocols. So the protocol only filters if some port matches
+    // it.
     if found.iter().any(has_same_protocol) {
         found.retain(has_same_protocol);
     }

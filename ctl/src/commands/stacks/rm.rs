@@ -1,4 +1,5 @@
-//! `wharf rm`: removes stacks, services, nodes, and objects of other kinds whose description allows it.
+//! `wharf rm`: removes stacks, services, nodes, and other kinds of objects. Each kind has a static
+//! `Description`, which says whether and with which call its objects can be removed.
 
 use super::follow::{self, Scope};
 use crate::commands::{cluster::node, confirm, queries::routes::warn_about_dependent_routes, volume};
@@ -24,45 +25,39 @@ const MAX_NAMED_VOLUMES: usize = 5;
 /// # Errors
 /// If the cluster rejects the removal, or tasks do not stop in time.
 pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) -> Result<()> {
-    // A service can be given without its stack. The later steps need the full name, such as `shop/web`.
-    let mut resolved = parse_targets(&args.names)?;
-    for target in resolved.iter_mut().filter(|target| target.description.kind == Kind::Service) {
-        target.name = names::resolve_service(client, &target.name).await?;
-    }
-    // The dependencies between services only matter if several services of a stack are removed.
-    let mut services = Vec::new();
-    for stack in stacks_with_several_targets(&resolved) {
-        services.extend(follow::list_stack_services(client, &stack).await?);
-    }
-    let resolved = sort_dependents_first(resolved, &services);
-    let names: Vec<String> = resolved.iter().map(ToString::to_string).collect();
-    let select = |kind| resolved.iter().filter_map(|target| target.name_of(kind)).collect::<Vec<_>>();
-    for name in select(Kind::Node) {
+    let targets = resolve_targets(client, &args.names).await?;
+    let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
+    let names_of_kind = |kind| targets.iter().filter_map(|target| target.name_of(kind)).collect::<Vec<_>>();
+    for name in names_of_kind(Kind::Node) {
         node::report_volumes(client, name).await?;
     }
-    let stacks = select(Kind::Stack);
-    warn_about_dependent_routes(client, &stacks, &select(Kind::Service)).await;
+    let stacks = names_of_kind(Kind::Stack);
+    warn_about_dependent_routes(client, &stacks, &names_of_kind(Kind::Service)).await;
     if args.volumes && stacks.is_empty() {
         return Err(Failure::usage(
             "--volumes applies only to stacks; to remove other volumes, use: wharf volume rm",
         ));
     }
-    // The volumes are listed first, because a removed stack no longer tells which of them are external.
-    let mut volumes = Vec::new();
-    for target in &resolved {
-        volumes.push(match target.name_of(Kind::Stack) {
+    // List the volumes of each target before the removal, because a removed stack no longer tells which of
+    // them are external.
+    let mut volumes_by_target = Vec::new();
+    for target in &targets {
+        volumes_by_target.push(match target.name_of(Kind::Stack) {
             Some(name) => list_own_volumes(client, name).await?,
             None => Vec::new(),
         });
     }
-    let deleted = if args.volumes { volumes.concat() } else { Vec::new() };
-    let data =
-        if deleted.is_empty() { String::new() } else { format!(" with the data of {}", deleted.join(", ")) };
+    let volumes_to_delete = if args.volumes { volumes_by_target.concat() } else { Vec::new() };
+    let data = if volumes_to_delete.is_empty() {
+        String::new()
+    } else {
+        format!(" with the data of {}", volumes_to_delete.join(", "))
+    };
     confirm(&format!("Remove {}{data}?", names.join(", ")), args.yes).await?;
-    for target in &resolved {
+    for target in &targets {
         target.remove(client, args.force).await?;
     }
-    for (target, volumes) in resolved.iter().zip(&volumes) {
+    for (target, volumes) in targets.iter().zip(&volumes_by_target) {
         let Some(scope) = target.removal_scope() else { continue };
         if args.detach {
             print_line(&format!("removing {}", target.name))?;
@@ -72,11 +67,11 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
         let kept: &[String] = if args.volumes { &[] } else { volumes };
         print_line(&format!("removed {}{}", target.name, describe_kept_volumes(&target.name, kept)))?;
     }
-    if deleted.is_empty() {
+    if volumes_to_delete.is_empty() {
         return Ok(());
     }
     let command = VolumeCommand::Rm {
-        names: deleted,
+        names: volumes_to_delete,
         force: false,
         node: None,
         snapshot: None,
@@ -86,8 +81,26 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     volume::run(client, command, wait_timeout).await
 }
 
-/// Returns the names of the volumes that belong to a stack. External volumes do not, even if the stack was
-/// the first to use them. Fails for a stack that no file declares, which the cluster cannot remove.
+/// Returns the objects that the arguments name, in the order in which they have to be removed.
+async fn resolve_targets(client: &Client, words: &[String]) -> Result<Vec<RemovalTarget>> {
+    // A service can be given without its stack. The later steps need the full name, such as `shop/web`.
+    let mut targets = parse_targets(words)?;
+    for target in targets.iter_mut().filter(|target| target.description.kind == Kind::Service) {
+        target.name = names::resolve_service(client, &target.name).await?;
+    }
+    // The dependencies between services only matter if several services of a stack are removed.
+    let mut services = Vec::new();
+    for stack in stacks_with_several_targets(&targets) {
+        services.extend(follow::list_stack_services(client, &stack).await?);
+    }
+    Ok(sort_dependents_first(targets, &services))
+}
+
+/// Returns the names of the volumes that belong to a stack. External volumes do not belong to it, even if the
+/// stack was the first to use them.
+///
+/// Fails for an undeclared stack, which the cluster cannot remove. Such a stack has no Compose file, and only
+/// groups containers by a label.
 async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
     let request = |kind| GetRequest { stack: stack.to_owned(), ..list_request(kind) };
     let declared = client::into_stacks(client.get(&request(Kind::Stack)).await?);
@@ -182,7 +195,7 @@ impl RemovalTarget {
     async fn remove(&self, client: &Client, force: bool) -> Result<()> {
         match self.description.kind {
             Kind::Node => node::remove(client, &self.name, force).await,
-            // They are reported when their tasks have stopped.
+            // Nothing is printed here. The caller reports these removals when their tasks have stopped.
             Kind::Stack | Kind::Service => request_removal(client, self.description, &self.name).await,
             _ => remove_object(client, self.description, &self.name).await,
         }

@@ -19,6 +19,7 @@ use wharf_proto::v1::{self, Interaction, RegistryUser, interaction::What, server
 /// If the task does not exist or is not running, or the registry rejects the image.
 pub(crate) async fn commit(client: &Client, args: Commit) -> Result<()> {
     let name = Registries::fetch(client).await?.resolve_target(client, &args.name)?;
+    // The node pushes the image, so it gets the user's credentials for the registry.
     let user = registry::credentials(&args.registry, name.registry())?;
     let user = user.map(|user| RegistryUser { name: user.username, password: user.password });
     let target = names::resolve_service_or_task(client, &args.target).await?;

@@ -16,6 +16,7 @@ const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Display of the progress of services on standard error.
 pub struct Display {
+    /// `None` if standard error is no terminal. Then lines are printed instead.
     bars: Option<MultiProgress>,
     services: BTreeMap<String, ServiceDisplay>,
 }
@@ -41,7 +42,10 @@ impl Display {
 
     /// Updates the status of a service.
     fn show(&mut self, service: &Service, status: &ServiceStatus) {
-        let is_idle_job = service.has_runs() && !matches!(status, ServiceStatus::Pending(_));
+        let is_pending = matches!(status, ServiceStatus::Pending(_));
+        // A job that runs by schedule or on request, and has no run to wait for.
+        let is_idle_job = service.has_runs() && !is_pending;
+        // A service that is scaled to zero until it is needed.
         let is_asleep = service.activity() == Some(Activity::Asleep);
         // These services want no tasks, so there is no progress to show.
         let has_progress = !service.removing && !is_idle_job && !is_asleep;
@@ -69,8 +73,8 @@ impl Display {
         let line = format!("{}: {count}{note}", service.name);
         let line = line.trim_end();
         // A pending service changes often, so its lines are limited. The final status is always printed.
-        let is_too_soon = shown.printed_at.is_some_and(|at| at.elapsed() < MIN_LINE_INTERVAL);
-        if shown.line != line && (!is_too_soon || !matches!(status, ServiceStatus::Pending(_))) {
+        let is_too_soon = is_pending && shown.printed_at.is_some_and(|at| at.elapsed() < MIN_LINE_INTERVAL);
+        if shown.line != line && !is_too_soon {
             eprintln!("{line}");
             line.clone_into(&mut shown.line);
             shown.printed_at = Some(Instant::now());
@@ -95,12 +99,13 @@ impl Display {
     }
 }
 
-/// Returns the text after the counts of a service. `is_idle_job` is true for a job with runs of which none is
-/// awaited.
+/// Returns the text after the counts of a service. `is_idle_job` is true for a job that has no run to wait
+/// for.
 fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool, is_asleep: bool) -> String {
     let awaits_promotion = service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion);
     match status {
         ServiceStatus::Done if is_idle_job => match service.runs.last() {
+            // A scheduled job also shows the result of its last run.
             Some(run) if service.parameters().is_empty() => {
                 format!("run {} {}; {}", run.number, run.state, describe_next_run(service))
             }

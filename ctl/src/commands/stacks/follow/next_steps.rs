@@ -29,10 +29,12 @@ pub fn describe_next_steps(
     }
     for service in failed.iter().filter_map(|name| services.get(name)) {
         lines.extend(suggest_labels(service, nodes));
-        // After an automatic rollback, the previous version runs already.
+        // Suggest a rollback only for an unfinished update. After an automatic rollback, the previous version
+        // already runs.
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
         };
+        // The update waits after its canaries, and its message has their results.
         if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
             lines.push(sanitize(&rollout.message));
             lines.push(format!("to continue the update: wharf rollout promote {}", service.name));

@@ -25,7 +25,9 @@ pub(crate) async fn read_last_lines(client: &Client, tasks: &[Task]) -> String {
         let lines = timeout(LOG_TIMEOUT, read_log(client, &task.id)).await.unwrap_or_default();
         if !lines.is_empty() {
             text.push_str(&format!("\n  last lines of {}:", task.name));
-            lines.iter().for_each(|line| text.push_str(&format!("\n    {line}")));
+            for line in &lines {
+                text.push_str(&format!("\n    {line}"));
+            }
         }
     }
     text
@@ -35,6 +37,7 @@ async fn read_log(client: &Client, task: &str) -> Vec<String> {
     let request = &LogsRequest {
         target: task.to_owned(),
         tail: Some(MAX_LINES),
+        // The failed task may have been removed already.
         finds_removed: true,
         ..LogsRequest::default()
     };
