@@ -1,5 +1,8 @@
-//! Hooks of `wharf` for the calls of its client. It keeps the context's addresses, certificate and login up
-//! to date, tells the user of retries, and continues the command's trace.
+//! Keeps the user's context (the stored addresses and credentials for a cluster) up to date while a command
+//! runs.
+//!
+//! The client library calls these hooks around its requests. They renew the certificate or repeat the login,
+//! update the controllers' addresses, tell the user about retries, and add the command's trace id to writes.
 
 use crate::{certificate_renewal::CertificateRenewal, contexts::Contexts, login::EnvironmentLogin};
 use std::{
@@ -53,24 +56,30 @@ pub struct UpdateTasks {
 
 #[tonic::async_trait]
 impl Hooks for ContextUpdates {
-    /// Repeats a login from environment variables once half of its certificate's lifetime is over. Fails with
-    /// advice if a user's certificate from a context has expired.
+    /// Repeats a login from environment variables once half of its certificate's lifetime is over, and
+    /// returns whether that has replaced the credentials. Fails with advice if a user's certificate has
+    /// expired.
     async fn refresh_credentials(&self) -> Result<bool> {
         let current = self.credentials.get();
         let now = SystemTime::now();
+        if let Origin::Environment(login) = &self.origin
+            && current.is_past_half_life(now)
+        {
+            return match login.log_in().await {
+                Ok(logged_in) => {
+                    self.credentials.set(logged_in.credentials);
+                    Ok(true)
+                }
+                Err(failure) if current.is_expired(now) => Err(failure.into()),
+                // The current certificate is still valid, and the next call tries again.
+                Err(_) => Ok(false),
+            };
+        }
+        let is_expired_user = current.identity().role == Role::User && current.is_expired(now);
+        if !is_expired_user {
+            return Ok(false);
+        }
         let advice = match &self.origin {
-            Origin::Environment(login) if current.is_past_half_life(now) => {
-                return match login.log_in().await {
-                    Ok(logged_in) => {
-                        self.credentials.set(logged_in.credentials);
-                        Ok(true)
-                    }
-                    Err(failure) if current.is_expired(now) => Err(failure.into()),
-                    // The current certificate still serves, and the next call tries again.
-                    Err(_) => Ok(false),
-                };
-            }
-            _ if current.identity().role != Role::User || !current.is_expired(now) => return Ok(false),
             Origin::Context => "ask an admin for a new code (wharf user reset), and run",
             Origin::SavedLogin | Origin::Environment(_) => "run",
         };
@@ -118,17 +127,19 @@ impl AddressUpdate {
     /// ignored, since the known addresses were sufficient to connect.
     async fn run(self, connection: Connected, dialer: Dialer) {
         let Some(reported) = fetch_addresses(&connection).await else { return };
+        // The previously reported addresses tell removed controllers from addresses that the user has added.
+        // `merge_addresses` drops the first kind, and keeps the second.
         let previous = self.contexts.load_reported_addresses(&self.context);
         let addresses = merge_addresses(&self.addresses, &connection.address, previous.as_deref(), &reported);
         if previous.as_ref() != Some(&reported) {
-            // Without this list, the next command has less knowledge, and still works.
+            // An error is ignored, because the next command also works without this list.
             let _ = self.contexts.save_reported_addresses(&self.context, &reported);
         }
         if addresses == self.addresses {
             return;
         }
         dialer.set_addresses(addresses.clone());
-        // Another command may have changed the context in the meantime.
+        // Do not overwrite the addresses if another command has changed them in the meantime.
         if let Ok(mut context) = self.contexts.load(&self.context)
             && context.addresses == self.addresses
         {

@@ -40,7 +40,7 @@ pub(crate) async fn decrypt_file(
     name: &str,
     content: Vec<u8>,
 ) -> Result<Vec<u8>> {
-    // The client reports a damaged file.
+    // A parse error is ignored here, because `client.decrypt_file` reports it.
     let file = EncryptedFile::parse(name, &content).unwrap_or_default();
     let UserKeys { identities, failures } = find_user_keys(file.as_slice());
     let keys = Keys { identities, ..Keys::of_stack(stack) };
@@ -59,7 +59,9 @@ impl UserKeys {
     fn add(&mut self, place: &str, text: Result<String>) {
         match text {
             Ok(text) => self.identities.extend(Identity::parse_all(&text)),
-            Err(failure) => drop(self.failures.insert(format!("{place}: {}", failure.message))),
+            Err(failure) => {
+                self.failures.insert(format!("{place}: {}", failure.message));
+            }
         }
     }
 
@@ -88,14 +90,16 @@ fn find_user_keys(files: &[EncryptedFile]) -> UserKeys {
     let in_home = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".config" };
     let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(format!("{}/{in_home}", variable("HOME")?)));
     let file = directory.map(|directory| PathBuf::from(directory).join("sops/age/keys.txt"));
-    // A file with a passphrase is not text. The cluster's key may still fit.
+    // A key file that is protected by a passphrase cannot be read as text. It is skipped, because the
+    // cluster's key may still fit.
     let text = file.and_then(|file| read_text(&file).ok());
     keys.identities.extend(Identity::parse_all(&text.unwrap_or_default()));
     let Some(command) = variable("SOPS_AGE_KEY_CMD") else { return keys };
     // The command may ask for a password, so it runs only while a file lacks its key.
     let mut asked = BTreeSet::new();
     for file in files {
-        // The recipient comes from an untrusted file, and is passed to a command that may be a shell script.
+        // A recipient is a public key for which the file is encrypted. It comes from an untrusted file, and
+        // is passed to a command that may be a shell script, so it must have only letters and digits.
         let is_plain = |recipient: &&String| recipient.bytes().all(|byte| byte.is_ascii_alphanumeric());
         for recipient in file.encrypted_keys().keys().filter(is_plain) {
             if !keys.can_open(file) && asked.insert(recipient) {

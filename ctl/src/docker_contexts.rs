@@ -1,4 +1,5 @@
-//! Certificates in the Docker contexts, which `wharf context docker` creates.
+//! Writes the certificates of Docker contexts. `wharf context docker` creates such a context, so that the
+//! `docker` CLI can reach a cluster with the credentials of the user's Wharf context (`ClientContext`).
 
 use crate::failure::{Failure, Result};
 use std::{
@@ -61,7 +62,7 @@ pub fn replace_certificates(old_certificate: &str, context: &ClientContext) -> R
     for entry in entries {
         let directory = certificate_directory(&contexts, &entry?.file_name().to_string_lossy());
         let certificate = fs::read_to_string(directory.join(CERTIFICATE_FILE));
-        // Contexts of other clusters may have other files.
+        // Contexts for other servers may lack this file, so an error only means that the context is not ours.
         if certificate.is_ok_and(|certificate| certificate == old_certificate) {
             write_certificates(&directory, context)?;
         }

@@ -36,7 +36,7 @@ pub struct Failure {
     pub message: String,
     /// Exit code of this process.
     pub exit_code: u8,
-    /// Parts of the error that this program acts on.
+    /// Machine-readable details that the cluster has sent with the error.
     pub cause: Box<Cause>,
 }
 

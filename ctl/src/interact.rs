@@ -39,7 +39,7 @@ const BROKEN_PIPE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Session {
     sender: mpsc::Sender<ClientFrame>,
     frames: Frames,
-    /// The first relevant frame, if it was received already.
+    /// Set if `open_run_session` has already waited for the start of the remote process.
     start: Option<Start>,
 }
 
@@ -81,6 +81,21 @@ impl SessionOptions {
             handles_signals_locally: args.no_sig_proxy,
             ..SessionOptions::default()
         })
+    }
+
+    /// Decides whether signals to this process are forwarded to the remote process.
+    fn choose_signal_mode(&self) -> SignalMode {
+        // A terminal with input is in raw mode, and sends keys such as Ctrl+C as input. On a terminal without
+        // input, Ctrl+C is a signal to this process. It should interrupt the command of `wharf exec`, but in
+        // other sessions it should only end this process, and leave the task running.
+        let needs_no_signals = self.terminal.is_some() && (self.input || !self.is_command);
+        if self.handles_signals_locally || needs_no_signals {
+            SignalMode::Local
+        } else if self.is_command {
+            SignalMode::ForwardedToCommand
+        } else {
+            SignalMode::Forwarded
+        }
     }
 }
 
@@ -141,22 +156,12 @@ impl Session {
         if has_terminal && is_attached {
             terminal::send_size(&self.sender).await;
         }
-        // With input, the terminal is in raw mode and sends keys such as Ctrl+C as input. Without input,
-        // Ctrl+C is a signal to this process. It interrupts the command of `wharf exec`, but in other
-        // sessions only this process, because the task continues.
-        let needs_no_signals = has_terminal && (options.input || !options.is_command);
-        let signal_mode = if options.handles_signals_locally || needs_no_signals {
-            SignalMode::Local
-        } else if options.is_command {
-            // This process can also end before the command, for example after several interrupts.
-            SignalMode::ForwardedToCommand
-        } else {
-            SignalMode::Forwarded
-        };
+        let signal_mode = options.choose_signal_mode();
         let sender = &self.sender;
         let detach_keys = has_terminal.then_some(options.detach_keys);
         // Number of input bytes that the remote process has consumed.
         let (consumed, consumed_input) = watch::channel(0);
+        // `Some` if the remote process has ended, and `None` if the user has detached.
         let ended = tokio::select! {
             ended = print_frames(&mut self.frames, &consumed) => ended.map(Some),
             detached = send_input(sender, options.input, detach_keys, consumed_input) => detached.map(|Detached| None),
@@ -194,7 +199,7 @@ impl Session {
     }
 }
 
-/// First relevant frame of a session.
+/// Result of waiting for the remote process: it runs, or the session has ended before that.
 enum Start {
     Begun(Begun),
     Ended(Ended),
@@ -241,7 +246,9 @@ async fn print_frames(frames: &mut Frames, consumed: &watch::Sender<u64>) -> Res
             Frame::ErrorOutput(bytes) => write_output(std::io::stderr(), bytes).await?,
             Frame::Note(note) => eprintln!("wharf: {}", sanitize(&note)),
             Frame::Ended(ended) => return Ok(ended),
-            Frame::Taken(bytes) => drop(consumed.send_replace(bytes)),
+            Frame::Taken(total) => {
+                consumed.send_replace(total);
+            }
             // Frames of other kinds of sessions.
             _ => {}
         }
@@ -268,8 +275,8 @@ async fn send_input(
                 bytes = typed.input.into();
                 is_detached = typed.is_detached;
             }
-            // Wait until the remote end can buffer the input: otherwise, signals would wait behind queued
-            // input.
+            // Flow control: send at most `INPUT_WINDOW_SIZE` bytes more than the remote process has consumed.
+            // Otherwise, signals would wait behind queued input.
             sent += bytes.len() as u64;
             // This only fails without a sender, which exists as long as this function runs.
             let _ = consumed

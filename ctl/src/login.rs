@@ -1,7 +1,9 @@
-//! Login methods, with which `wharf` gets a certificate without an existing certificate.
+//! Login methods, with which `wharf` gets a client certificate without an existing one. A *provider* is an
+//! OpenID Connect provider that the cluster trusts, and a *job* is a job of a CI system.
 //!
-//! * `environment`: logins of programs, which need no file; `jobs`: identity tokens of CI systems
-//! * `provider`: what the logins of people share; `browser` and `device`: their two flows
+//! * `environment`: logins that environment variables request, which store no file
+//! * `jobs`: the identity tokens of CI jobs
+//! * `provider`: the login of a person, in one of two flows: `browser` or `device`
 
 mod browser;
 mod device;
@@ -32,7 +34,7 @@ impl From<LoginError> for Failure {
 pub struct GlobalOptions<'a> {
     /// Context that the user has named.
     pub context: Option<&'a str>,
-    /// Addresses that replace the known ones, unless there are none.
+    /// Addresses from `--controller`, which replace the known ones; empty without that option.
     pub controllers: &'a [String],
     /// Timeout of a call.
     pub timeout: Duration,

@@ -53,15 +53,7 @@ fn get_version() -> &'static str {
 }
 
 fn main() -> ExitCode {
-    let parsed = cli::build_parser().version(get_version()).try_get_matches().and_then(|mut matches| {
-        let name = matches.subcommand_name().unwrap_or_default().to_owned();
-        Ok((
-            cli::Cli::from_arg_matches_mut(&mut matches)
-                .map_err(|error| error.format(&mut cli::build_parser()))?,
-            name,
-        ))
-    });
-    let (cli, command_name) = match parsed {
+    let (cli, command_name) = match parse_arguments() {
         Ok(parsed) => parsed,
         Err(error) => return print_usage_error(&error),
     };
@@ -104,6 +96,15 @@ fn main() -> ExitCode {
     }
 }
 
+/// Returns the parsed command line, and the name of its subcommand.
+fn parse_arguments() -> Result<(cli::Cli, String), clap::Error> {
+    let mut matches = cli::build_parser().version(get_version()).try_get_matches()?;
+    let name = matches.subcommand_name().unwrap_or_default().to_owned();
+    let cli = cli::Cli::from_arg_matches_mut(&mut matches)
+        .map_err(|error| error.format(&mut cli::build_parser()))?;
+    Ok((cli, name))
+}
+
 /// Prints help, or the error in the command line. For commands of other tools, the error suggests an
 /// alternative.
 fn print_usage_error(error: &clap::Error) -> ExitCode {
@@ -117,7 +118,8 @@ fn print_usage_error(error: &clap::Error) -> ExitCode {
         eprintln!("error: unknown command {command}; {hint}");
         return ExitCode::from(failure::USAGE);
     }
-    // clap prints the help only without any argument, and counts a variable such as WHARF_CONTEXT as one.
+    // Without a subcommand, print the help. clap only does that if there is no argument at all, and it counts
+    // a variable such as WHARF_CONTEXT as one. So the line is parsed again with `-h`.
     if error.kind() == ErrorKind::MissingSubcommand
         && let Err(help) = cli::build_parser().try_get_matches_from(std::env::args_os().chain(["-h".into()]))
         && help.kind() == ErrorKind::DisplayHelp

@@ -2,6 +2,9 @@
 //! stack. The name of a task is the name of its service, a dot and the slot, such as `shop/web.1`. Names of
 //! services can contain dots as well, so only the list of services tells whether `my.app` is a service or a
 //! task.
+//!
+//! Containers that `docker compose` has started are services in the stack `run`. A label groups them into a
+//! *project*, whose name users can type like the name of a stack.
 
 use crate::{
     client::{Client, into_services, list_request},
@@ -25,10 +28,10 @@ pub enum ResolvedName {
     Task(String),
 }
 
-/// Resolves the names of stacks, services and tasks.
+/// Resolves the names of stacks, services and tasks. The name of a project is expanded to its containers.
 ///
 /// # Errors
-/// If a name is ambiguous.
+/// If a name is ambiguous, or has the form of a task's name but no such service exists.
 pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<ResolvedName>> {
     // A full name without a dot can only refer to a service.
     let needs_services = |name: &String| name.rsplit_once('/').is_none_or(|(_, last)| last.contains('.'));
@@ -37,7 +40,7 @@ pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<Res
     for name in names {
         let found = resolve_in_services(&services, name)?;
         let project = match found {
-            // The name of no stack or service. It can also be the id of a task.
+            // Every name that is no stack or service resolves to a task, so it may also be a project.
             ResolvedName::Task(_) => find_project(&services, name),
             _ => Vec::new(),
         };
@@ -53,11 +56,11 @@ pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<Res
 pub(crate) async fn resolve_object(client: &Client, name: &str) -> Result<Option<ResolvedName>> {
     let mut resolved = resolve(client, &[name.to_owned()]).await?;
     // `resolve` expands a project to its containers, which are services with other names than `name`.
-    let is_member = |found: &ResolvedName| match found {
+    let is_from_project = |found: &ResolvedName| match found {
         ResolvedName::Service(full) => full != name && !full.ends_with(&format!("/{name}")),
         _ => false,
     };
-    if resolved.iter().any(is_member)
+    if resolved.iter().any(is_from_project)
         && list_services(client).await?.iter().any(|service| service.owner == name)
     {
         return Ok(Some(ResolvedName::Stack(name.to_owned())));
@@ -65,8 +68,8 @@ pub(crate) async fn resolve_object(client: &Client, name: &str) -> Result<Option
     Ok(resolved.pop())
 }
 
-/// Returns a request for the objects of a stack, including objects that only name it in a label. The stack
-/// `run` has all containers.
+/// Returns a request for the objects of a stack, including objects that only name it in a label (`by_owner`).
+/// For the stack `run`, it selects all containers, whatever their labels say.
 pub(crate) fn select_stack(kind: Kind, stack: String) -> GetRequest {
     GetRequest { by_owner: !stack.is_empty() && stack != RUN_STACK, stack, ..list_request(kind) }
 }
@@ -76,7 +79,7 @@ pub(crate) fn select_stack(kind: Kind, stack: String) -> GetRequest {
 /// the node: `run/shop-db-1@a2`. Its name is then `shop@a2`, or `shop` for the projects of this name on all
 /// nodes.
 fn find_project(services: &[Service], name: &str) -> Vec<ResolvedName> {
-    let is_member = |service: &&Service| {
+    let has_project_label = |service: &&Service| {
         let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
         let container = template.and_then(|template| template.container.as_ref());
         let Some(project) = container.and_then(|container| container.labels.get(PROJECT_LABEL)) else {
@@ -86,12 +89,13 @@ fn find_project(services: &[Service], name: &str) -> Vec<ResolvedName> {
         project == name || node.is_some_and(|node| *name == format!("{project}{SEPARATOR}{node}"))
     };
     let members = services.iter().filter(|service| service.stack == RUN_STACK);
-    let members = members.filter(|service| (!name.is_empty() && service.owner == name) || is_member(service));
+    let members =
+        members.filter(|service| (!name.is_empty() && service.owner == name) || has_project_label(service));
     members.map(|service| ResolvedName::Service(service.name.clone())).collect()
 }
 
-/// Resolves names, and replaces stacks by their services. The result has no duplicates.
-/// Of a stack, only the services count for which `is_included` returns true.
+/// Resolves names, and replaces each stack by those of its services for which `is_included` returns true. The
+/// result has no duplicates.
 ///
 /// # Errors
 /// As [`resolve`].
@@ -164,6 +168,14 @@ async fn list_services(client: &Client) -> Result<Vec<Service>> {
     Ok(into_services(client.get(&list_request(Kind::Service)).await?))
 }
 
+/// Resolves one name with the list of all services. The first matching case applies:
+///
+/// 1. A name with a slash is a service, unless it has a dot after the slash and no such service exists. Then
+///    it is a task.
+/// 2. The name of exactly one service, without its stack: `web`.
+/// 3. The name of a stack.
+/// 4. Any other name without a dot is taken for the id of a task.
+/// 5. The name of a service, a dot and a slot: `web.1`.
 fn resolve_in_services(services: &[Service], name: &str) -> Result<ResolvedName> {
     if let Some((_, last)) = name.rsplit_once('/') {
         let is_service = !last.contains('.') || services.iter().any(|service| service.name == name);

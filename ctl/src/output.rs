@@ -56,10 +56,15 @@ pub fn to_json(object: &Object) -> Result<serde_json::Value> {
 /// Returns the message of an object for JSON and YAML. Passwords in the options of volumes are masked.
 fn to_message(object: &Object) -> Option<Cow<'_, object::Object>> {
     let mut message = Cow::Borrowed(object.object.as_ref()?);
+    // `to_mut` clones the message, so it is only called for the kinds that can have passwords.
     if matches!(*message, object::Object::Stack(_) | object::Object::Volume(_)) {
         match message.to_mut() {
             object::Object::Stack(stack) => stack.volumes.values_mut().for_each(VolumeSpec::mask_passwords),
-            object::Object::Volume(volume) => volume.spec.iter_mut().for_each(VolumeSpec::mask_passwords),
+            object::Object::Volume(volume) => {
+                if let Some(spec) = &mut volume.spec {
+                    spec.mask_passwords();
+                }
+            }
             _ => {}
         }
     }
@@ -125,7 +130,9 @@ pub fn print_list<T: Serialize>(
             .try_for_each(|name| print_line(&name)),
         Format::Table | Format::Wide => {
             let mut table = Table::new(headers);
-            items.iter().for_each(|item| table.add_row(create_row(item)));
+            for item in items {
+                table.add_row(create_row(item));
+            }
             print_line(table.render().trim_end())
         }
     }

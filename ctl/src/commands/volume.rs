@@ -1,5 +1,8 @@
 //! `wharf volume`: manages volumes. `copies` has the commands for snapshots and backups, and `moves` the
 //! commands that move volumes between nodes.
+//!
+//! The cluster ties a task to the node that has the data of its bind mounts, as it does for volumes. So `use`
+//! and `rm` also accept the name of a task, and then change or release that tie.
 
 mod copies;
 mod csi;
@@ -24,9 +27,10 @@ use wharf_proto::v1::{
     VolumeSpec,
 };
 
-/// Describes the effect of `wharf volume use`. A standby gets the volume only later.
+/// Describes the effect of `wharf volume use`. If the node is the volume's standby (it keeps a copy for
+/// failover), it takes the volume over only later.
 async fn describe_use(client: &Client, name: &str, node: &str) -> String {
-    // The command itself was successful.
+    // An error is ignored, because the command itself was successful.
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
     let standby =
         volumes.iter().find(|volume| volume.name == name).and_then(|volume| volume.standby.as_ref());
@@ -49,21 +53,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
                 node: node.unwrap_or_default(),
                 ..crate::names::select_stack(Kind::Volume, stack.unwrap_or_default())
             };
-            let mut volumes = client.get(&request).await?;
-            if output != Format::Name {
-                add_sizes(client, &mut volumes).await;
-            }
-            get::print_list(&volumes, output)?;
-            if matches!(output, Format::Table | Format::Wide) {
-                let listed = into_volumes(volumes.clone());
-                csi::print_messages(volumes);
-                listed.iter().for_each(copies::print_backup_trouble);
-                if !listed.is_empty() {
-                    jobs::print_hints(client, &Vec::from_iter(listed.into_iter().map(|volume| volume.name)))
-                        .await;
-                }
-            }
-            Ok(())
+            list(client, &request, output).await
         }
         VolumeCommand::Inspect { names } => {
             let request = GetRequest { names, ..list_request(Kind::Volume) };
@@ -141,11 +131,31 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
     }
 }
 
+/// Prints volumes. Below a table, it also tells what CSI volumes wait for, which backups need attention, and
+/// which snapshots, backups or moves are running.
+async fn list(client: &Client, request: &GetRequest, format: Format) -> Result<()> {
+    let mut objects = client.get(request).await?;
+    if format != Format::Name {
+        add_sizes(client, &mut objects).await;
+    }
+    get::print_list(&objects, format)?;
+    if matches!(format, Format::Table | Format::Wide) {
+        let volumes = into_volumes(objects.clone());
+        csi::print_messages(objects);
+        volumes.iter().for_each(copies::print_backup_trouble);
+        if !volumes.is_empty() {
+            let names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
+            jobs::print_hints(client, &names).await;
+        }
+    }
+    Ok(())
+}
+
 /// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the
 /// cluster does not wait until the nodes have deleted the data.
 async fn remove_all(client: &Client, names: &[String], force: bool, node: Option<&str>) -> Result<()> {
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    let mut in_drivers = Vec::new();
+    let mut being_deleted = Vec::new();
     for name in names {
         let request = RemoveVolumeRequest {
             request_id: request_id(),
@@ -154,17 +164,20 @@ async fn remove_all(client: &Client, names: &[String], force: bool, node: Option
             node: node.unwrap_or_default().to_owned(),
         };
         client.write(request, async |mut api, request| api.remove_volume(request).await).await?;
-        match (node, volumes.iter().find(|volume| volume.name == *name && volume.csi.is_some())) {
+        let csi_volume = volumes.iter().find(|volume| volume.name == *name && volume.csi.is_some());
+        match (node, csi_volume) {
             _ if is_task(name) => print_line(&format!("{name} may start on any node"))?,
             (Some(node), _) => print_line(&format!("removed the unused copy of volume {name} on {node}"))?,
+            // A forced removal of a CSI volume that was already being removed gives up on its driver.
             (None, Some(volume)) if force && volume.removing => {
                 print_line(&format!("volume {name} forgotten; its data stays in the driver"))?;
             }
-            (None, Some(_)) => in_drivers.push(name.as_str()),
+            // The driver deletes a CSI volume in the background, so it is reported below.
+            (None, Some(_)) => being_deleted.push(name.as_str()),
             (None, None) => print_line(&format!("volume {name} removed"))?,
         }
     }
-    csi::wait_until_deleted(client, in_drivers).await
+    csi::wait_until_deleted(client, being_deleted).await
 }
 
 /// Returns whether a name refers to a task with bind mounts. Names of volumes contain no slash.
@@ -177,8 +190,8 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
     let unused: Vec<String> = into_volumes(found)
         .into_iter()
         // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under
-        // its name. A volume that only has copies was found on a node. It may belong to a stack that will be
-        // applied again.
+        // its name. A volume that only has copies was found on a node, and may belong to a stack that will be
+        // applied again. So it is kept.
         .filter(|volume| !volume.homes.is_empty() || volume.copies.is_empty())
         .filter(|volume| volume.used_by.is_empty() && !volume.removing)
         .map(|volume| volume.name)

@@ -82,26 +82,13 @@ impl Candidates {
 }
 
 impl<'a> Parser<'a> {
+    /// Advances the state by one complete word.
     fn parse_word(&mut self, word: &'a str, candidates: &mut Candidates) {
         if let Some(option) = self.option.take() {
             return candidates.store_option(option, word);
         }
         if self.has_only_positionals || !word.starts_with('-') || word == "-" {
-            let subcommand =
-                if self.positionals.is_empty() { self.command.find_subcommand(word) } else { None };
-            match subcommand {
-                Some(command) => {
-                    self.command = command;
-                    self.path.push(command.get_name());
-                }
-                None => {
-                    self.positionals.push(word);
-                    // Words after the start of a nested command, such as the command of exec, belong to that
-                    // command.
-                    self.has_only_positionals |=
-                        self.positional(self.positionals.len() - 1).is_some_and(Arg::is_trailing_var_arg_set);
-                }
-            }
+            self.parse_positional(word);
         } else if word == "--" {
             self.has_only_positionals = true;
         } else if let Some(long) = word.strip_prefix("--") {
@@ -120,7 +107,23 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Adds the candidates for `word`.
+    /// Parses a word that is no option: a subcommand, or a positional argument.
+    fn parse_positional(&mut self, word: &'a str) {
+        if self.positionals.is_empty()
+            && let Some(command) = self.command.find_subcommand(word)
+        {
+            self.command = command;
+            self.path.push(command.get_name());
+            return;
+        }
+        self.positionals.push(word);
+        // Words after the start of a nested command, such as the command of exec, belong to that command.
+        if self.positional(self.positionals.len() - 1).is_some_and(Arg::is_trailing_var_arg_set) {
+            self.has_only_positionals = true;
+        }
+    }
+
+    /// Adds the candidates for the incomplete last word.
     fn add_candidates(&self, word: &str, candidates: &mut Candidates) {
         if let Some(option) = self.option {
             return self.add_values(option, candidates);
@@ -173,24 +176,25 @@ impl<'a> Parser<'a> {
         candidates.names = if possible.is_empty() { self.find_names(argument) } else { None };
     }
 
-    /// Returns the names that an argument accepts, according to its name in the help.
+    /// Returns the names that an argument accepts. This follows from the subcommand and from the argument's
+    /// placeholder in the help, such as `NODE`. The first matching case applies.
     fn find_names(&self, argument: &Arg) -> Option<Names> {
         let id = argument.get_id().as_str();
         let value_name =
             argument.get_value_names().and_then(|names| names.first()).map_or(id, |name| name.as_str());
-        // The help shows the argument `names` as NAME. It does the same for arguments with other meanings, so
-        // `names` is recognised by its id.
+        // The placeholder NAME is used both for lists of objects and for other names. So the argument with
+        // the id `names` is matched as "names" below.
         let value_name = if (id, value_name) == ("names", "NAME") { id } else { value_name };
         let objects = |kinds: &[Kind]| Some(Names::Objects(kinds.to_vec()));
-        // Commands such as `wharf secret` take the names of their kind. The commands of stacks, services and
-        // tasks take all three.
+        // A command that is named after a kind, such as `wharf secret`, takes the names of that kind. Stacks,
+        // services and tasks are excluded, because their commands take the names of all three.
         let own_kind = self.path.first().and_then(|command| Description::parse(command));
         let own_kind = own_kind.filter(|kind| kind.is_found_by_name()).map(|kind| kind.kind);
         let own_kind = own_kind.filter(|kind| !matches!(kind, Kind::Stack | Kind::Service | Kind::Task));
         match (&self.path[..], value_name.to_lowercase().as_str()) {
             (["context", ..], "name") => Some(Names::Contexts),
             _ if id == "context" => Some(Names::Contexts),
-            // The previous word may be the kind.
+            // The first argument may be a kind, as in `wharf get nodes NAME`.
             (["get" | "describe" | "rm"], "names" | "[kind] name") => match self.positionals.first() {
                 Some(kind) => objects(
                     &Description::parse(kind).map_or(vec![Kind::Stack, Kind::Service], accepted_kinds),

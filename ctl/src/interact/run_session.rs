@@ -1,5 +1,5 @@
-//! Session with the task of a new run (`wharf run`). If the leading controller fails before the task has
-//! started, the client continues with the next one.
+//! Opens the session of `wharf run`, which creates a one-off task (a *run*) and attaches to it. If the leader
+//! fails before the task has started, the client continues with the next leader.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) async fn open_run_session(client: &Client, run: Run) -> Result<Session> {
     let name = format!("{RUN_STACK}/{}", run.name);
     let interaction = Interaction { target: String::new(), what: Some(What::Run(run)) };
+    // Set once a connection was lost after the request. From then on, the run may exist without this client.
     let mut lost: Option<Failure> = None;
     for _ in 0..MAX_ATTEMPTS {
         let mut session = match open_session(client, interaction.clone()).await {
@@ -46,7 +47,7 @@ pub(crate) async fn open_run_session(client: &Client, run: Run) -> Result<Sessio
                 sleep(RETRY_DELAY).await;
             }
             // A controller of an older version removes the run when it stops. The next one then only reports
-            // that the run is gone.
+            // that the run is gone, so the lost connection is the more useful error.
             Err(status) if status.code() == Code::Aborted => {
                 return Err(lost.unwrap_or_else(|| status.into()));
             }

@@ -26,8 +26,9 @@ pub(super) enum SignalMode {
     ForwardedToCommand,
 }
 
-/// Handles signals according to `mode`. Returns only when this process must exit, with an error (see
-/// [`Endless`]), so that the terminal is restored first.
+/// Handles signals according to `mode`. Only returns, with an error, when a signal must end this process. The
+/// caller can then restore the terminal before the exit, which is why SIGHUP and SIGTERM are caught even in
+/// the mode `Local`.
 pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode) -> Endless {
     let mut handled = vec![SignalKind::hangup(), SignalKind::terminate()];
     // These signals keep their default effect on this process if they are not forwarded.
@@ -39,22 +40,23 @@ pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode
             SignalKind::user_defined2(),
         ]);
     }
-    let mut all = SelectAll::new();
+    // One stream with the numbers of all handled signals.
+    let mut received = SelectAll::new();
     for kind in handled {
         let number = kind.as_raw_value();
         let receive = move |mut signal: Signal| async move { signal.recv().await.map(|()| (number, signal)) };
-        all.push(unfold(signal(kind)?, receive).boxed());
+        received.push(unfold(signal(kind)?, receive).boxed());
     }
     let mut interrupts = 0;
-    while let Some(number) = all.next().await {
+    while let Some(number) = received.next().await {
         let is_hangup = number == SignalKind::hangup().as_raw_value();
         if mode == SignalMode::Local || (mode == SignalMode::ForwardedToCommand && is_hangup) {
             // As in a shell, the exit code is 128 plus the number of the signal.
             return Err(Failure::exit(128 + number));
         }
         let sender = sender.clone();
-        // Sending may wait for the queue while the next signal arrives. It fails if the session has ended,
-        // which `print_frames` in `interact.rs` reports.
+        // Send in the background, so that a full queue does not delay the next signal. Sending fails if the
+        // session has ended, which `print_frames` in `interact.rs` reports.
         drop(tokio::spawn(async move { sender.send(Frame::Signal(number).into()).await }));
         if [SignalKind::interrupt(), SignalKind::terminate()]
             .map(|kind| kind.as_raw_value())

@@ -15,13 +15,14 @@ use tokio::{
 };
 use wharf_identity::oidc::{IdToken, Url};
 
-/// Ports for the redirect, in the order in which they are tried. Many providers accept only URLs that they
-/// know.
+/// Ports for the redirect, in the order in which they are tried. They are fixed, because many providers only
+/// accept redirect URLs that were registered with them.
 const PORTS: [u16; 2] = [8000, 18000];
 const PATH: &str = "/callback";
 /// Time that a person has for the login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Largest request of the browser in bytes. It includes the cookies of all other programs on this machine.
+/// Largest request of the browser in bytes. It is large, because the browser also sends the cookies of all
+/// other servers on 127.0.0.1.
 const MAX_REQUEST_SIZE: u64 = 256 << 10;
 
 /// Returns the tokens of the person who logs in at `page`.
@@ -50,7 +51,7 @@ pub(super) async fn log_in(
     let fields = fields.map_err(|_| {
         anyhow!("the browser has not returned in time; if it runs on another machine, use --device")
     })??;
-    // Another provider of the same person could otherwise get this one's code (RFC 9207).
+    // Check the issuer against mix-up attacks, in which one provider gets the code of another (RFC 9207).
     if fields["iss"].as_str().is_some_and(|issuer| issuer != session.provider.issuer) {
         return Err(anyhow!("the browser has returned from another issuer"));
     }
@@ -58,11 +59,11 @@ pub(super) async fn log_in(
     let reply = session
         .request_tokens(&[("grant_type", "authorization_code"), ("code", code), ("redirect_uri", &redirect)])
         .await?;
-    let (text, access_token) = extract_tokens(&reply)?;
-    if text.parse::<IdToken>()?.find_text("nonce") != Some(&nonce) {
+    let tokens = extract_tokens(&reply)?;
+    if tokens.id_token.parse::<IdToken>()?.find_text("nonce") != Some(&nonce) {
         return Err(anyhow!("its identity token belongs to another login (claim nonce)"));
     }
-    Ok((text, access_token))
+    Ok(tokens)
 }
 
 async fn listen() -> anyhow::Result<(TcpListener, u16)> {
@@ -100,10 +101,11 @@ async fn wait_for_redirect(listener: &TcpListener, state: &str) -> anyhow::Resul
 /// Answers one request. Returns its parameters if it is the redirect of this login.
 async fn serve(mut stream: TcpStream, state: &str) -> Option<Value> {
     let mut lines = BufReader::new((&mut stream).take(MAX_REQUEST_SIZE)).lines();
-    let first = lines.next_line().await.ok()??;
-    // A connection that is closed with unread headers is reset, and the browser then shows an error.
+    let request_line = lines.next_line().await.ok()??;
+    // Read all headers. A connection that is closed with unread data is reset, and the browser then shows an
+    // error.
     while !lines.next_line().await.ok()??.is_empty() {}
-    let fields = parse_redirect(&first, state);
+    let fields = parse_redirect(&request_line, state);
     let (status, text) = match &fields {
         Some(_) => ("200 OK", "You can close this page. The terminal shows the result of the login.\n"),
         None => ("400 Bad Request", "This is not the login for which wharf waits.\n"),
@@ -112,17 +114,20 @@ async fn serve(mut stream: TcpStream, state: &str) -> Option<Value> {
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
         text.len()
     );
-    // The login works without the page.
+    // An error is ignored, because the login works without this page.
     let _ = stream.write_all(response.as_bytes()).await;
     fields
 }
 
+/// Returns the query parameters of a line such as `GET /callback?code=C&state=S HTTP/1.1`, if it belongs to
+/// the login with this `state`.
 fn parse_redirect(request_line: &str, state: &str) -> Option<Value> {
     let target = request_line.strip_prefix("GET ")?.split(' ').next()?;
     let url = Url::parse(&format!("http://127.0.0.1{target}")).ok().filter(|url| url.path() == PATH)?;
     let fields: Value =
         url.query_pairs().map(|(name, value)| (name.into_owned(), value.into_owned())).collect();
-    // Some providers report errors without the state. Any page can send a code, so a code needs it.
+    // Any web page can send a request to this port, so a code is only accepted with the right state. An error
+    // is also accepted without a state, because some providers omit it there.
     let is_bare_error = fields["state"].is_null() && fields["code"].is_null() && fields["error"].is_string();
     (fields["state"] == state || is_bare_error).then_some(fields)
 }

@@ -19,7 +19,7 @@ pub(super) async fn log_in(session: &Session<'_>, url: &Url) -> anyhow::Result<T
     let started =
         session.post(url, &parameters.each_ref().map(|(name, value)| (*name, value.as_str()))).await?.body;
     let find = |field: &str| started[field].as_str();
-    // Google has its own name for the page.
+    // Google names this field `verification_url`.
     let page = find("verification_uri_complete").or(find("verification_uri")).or(find("verification_url"));
     let (Some(page), Some(user_code), Some(device_code)) = (page, find("user_code"), find("device_code"))
     else {

@@ -6,11 +6,11 @@ use crate::failure::{Failure, Result};
 use wharf_identity::{AccessToken, LoggedIn, LoginClient, OneTimeCode, Role};
 use wharf_proto::v1::authenticate_request::Proof;
 
-/// Variable with a token. The other programs read their join token from it.
+/// Variable with an access token. Agents and controllers read their join token from the same variable.
 const TOKEN_VARIABLE: &str = "WHARF_TOKEN";
 /// Variable with the URL of a cluster.
 pub const CLUSTER_VARIABLE: &str = "WHARF_CLUSTER";
-/// Variable with the name of a provider.
+/// Variable with the name of the identity provider for a CI job.
 const PROVIDER_VARIABLE: &str = "WHARF_PROVIDER";
 
 /// Returns the value of a variable, unless it is missing or empty.
@@ -18,7 +18,7 @@ pub fn read_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// Login that can be repeated without asking anybody.
+/// Login that can be repeated without user interaction.
 pub struct EnvironmentLogin {
     /// Variable that has requested it.
     pub variable: &'static str,
@@ -40,8 +40,8 @@ impl EnvironmentLogin {
     /// Returns the login that the environment requests.
     ///
     /// # Errors
-    /// If a variable is invalid or missing. The current context is no substitute, because it may have other
-    /// rights.
+    /// If a variable is invalid or missing. There is no fallback to the user's stored context, because that
+    /// may have other permissions.
     pub fn read(options: GlobalOptions<'_>) -> Result<Self> {
         if let Some(text) = read_token() {
             if text.parse::<OneTimeCode>().is_ok() {
@@ -87,7 +87,8 @@ impl EnvironmentLogin {
     }
 }
 
-/// Returns the text of the token. Scripts that start agents export a join token, and still use their context.
+/// Returns the text of the access token. A join token is ignored, because scripts that start agents export
+/// one, and still expect `wharf` to use their context.
 fn read_token() -> Option<String> {
     let is_join_token =
         |text: &String| Role::ALL.iter().any(|role| text.trim().starts_with(&format!("wharf-{role}-")));

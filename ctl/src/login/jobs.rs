@@ -1,4 +1,5 @@
-//! Identity tokens that CI systems give their jobs.
+//! Gets the OpenID Connect identity token that a CI system gives its jobs, so that a job can log in to the
+//! cluster. The cluster has a *provider* for each issuer and audience that it accepts.
 
 use super::{find_providers, read_variable};
 use crate::{
@@ -37,6 +38,7 @@ impl JobTokens {
     /// If no provider fits, or the token cannot be fetched.
     pub async fn fetch(&self, client: &LoginClient, name: Option<&str>) -> Result<IdentityToken> {
         let providers = find_providers(client, true, name).await?;
+        // Issuer and audience of the last token, for the error message.
         let mut offered = String::new();
         for provider in &providers {
             let text = self.fetch_for(provider).await.map_err(|cause| {
@@ -64,13 +66,14 @@ impl JobTokens {
         )))
     }
 
+    /// Returns the text of a token, for the provider's audience if that can be chosen.
     async fn fetch_for(&self, provider: &PublicProvider) -> anyhow::Result<String> {
         let (url, bearer) = match self {
             Self::Given(token) => return Ok(token.trim().to_owned()),
             Self::Requested { url, bearer } => (url, bearer),
         };
-        // The runner has named this server, so its machine decides which authorities to trust, and not the
-        // cluster.
+        // The URL comes from the CI runner and not from the cluster. So this machine's CAs apply, and no
+        // further CA is passed.
         let http = ProviderClient::new(url, "")?;
         let mut url = http.parse_url(url)?;
         url.query_pairs_mut().append_pair("audience", &provider.client_id);

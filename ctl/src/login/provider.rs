@@ -1,5 +1,5 @@
-//! Gets a person's identity token from a provider: chooses the flow, and makes the requests that both flows
-//! have.
+//! Gets a person's identity token from an OpenID Connect provider. Chooses between the browser flow and the
+//! device flow, and makes the requests that both have in common. Errors refer to the provider as "it".
 
 use super::{browser, device, read_variable};
 use crate::{
@@ -25,15 +25,20 @@ pub enum Flow {
     Device,
 }
 
-/// Identity token and access token.
-pub(super) type Tokens = (String, String);
+/// Tokens that a provider issues after a login.
+pub(super) struct Tokens {
+    pub(super) id_token: String,
+    /// Empty if the provider has sent none.
+    pub(super) access_token: String,
+}
 
 /// One login at a provider.
 pub(super) struct Session<'a> {
     pub(super) provider: &'a PublicProvider,
     http: ProviderClient,
     token_url: Url,
-    /// Secret of PKCE (RFC 7636). Without it, the provider exchanges no code of this login.
+    /// Secret of PKCE (RFC 7636). The provider only exchanges the code of this login for somebody who knows
+    /// it.
     verifier: String,
 }
 
@@ -42,15 +47,15 @@ pub(super) struct Session<'a> {
 /// # Errors
 /// If the provider is unreachable or refuses, or the person does not log in in time.
 pub async fn ask_person(provider: &PublicProvider, flow: Option<Flow>) -> Result<IdentityToken> {
-    let token = run_flow(provider, flow).await;
-    let (token, access_token) = token.map_err(|cause| {
+    let tokens = run_flow(provider, flow).await;
+    let Tokens { id_token, access_token } = tokens.map_err(|cause| {
         Failure::failed(format!(
             "cannot log in at provider {}: {}",
             provider.name,
             sanitize(&format!("{cause:#}"))
         ))
     })?;
-    Ok(IdentityToken { provider: provider.name.clone(), token, access_token })
+    Ok(IdentityToken { provider: provider.name.clone(), token: id_token, access_token })
 }
 
 async fn run_flow(provider: &PublicProvider, flow: Option<Flow>) -> anyhow::Result<Tokens> {
@@ -60,9 +65,9 @@ async fn run_flow(provider: &PublicProvider, flow: Option<Flow>) -> anyhow::Resu
     let session = Session { provider, http, token_url, verifier: generate_secret()? };
     let has_display = cfg!(target_os = "macos")
         || ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| read_variable(name).is_some());
-    let usual =
+    let default_flow =
         if has_display || endpoints.device_authorization.is_none() { Flow::Browser } else { Flow::Device };
-    match flow.unwrap_or(usual) {
+    match flow.unwrap_or(default_flow) {
         Flow::Browser => {
             browser::log_in(
                 &session,
@@ -92,7 +97,7 @@ impl Session<'_> {
         ]
     }
 
-    /// Sends a form in the name of the client.
+    /// Posts a form to the provider, with the id and the secret of the OAuth client.
     pub(super) async fn post(&self, url: &Url, fields: &[(&str, &str)]) -> anyhow::Result<Reply> {
         let mut fields = fields.to_vec();
         fields.push(("client_id", &self.provider.client_id));
@@ -117,7 +122,8 @@ pub(super) fn generate_secret() -> anyhow::Result<String> {
 pub(super) fn extract_tokens(reply: &Reply) -> anyhow::Result<Tokens> {
     match reply.body["id_token"].as_str() {
         Some(token) if reply.is_success => {
-            Ok((token.to_owned(), reply.body["access_token"].as_str().unwrap_or_default().to_owned()))
+            let access_token = reply.body["access_token"].as_str().unwrap_or_default().to_owned();
+            Ok(Tokens { id_token: token.to_owned(), access_token })
         }
         _ if reply.is_success && reply.body["error"].is_null() => {
             Err(anyhow!("it has sent no identity token; allow the scope openid for the client"))
@@ -126,7 +132,7 @@ pub(super) fn extract_tokens(reply: &Reply) -> anyhow::Result<Tokens> {
     }
 }
 
-/// Describes an error of OAuth.
+/// Describes an OAuth error response. The provider's texts are cut to a limited length.
 pub(super) fn describe_refusal(fields: &Value) -> String {
     let description =
         fields["error_description"].as_str().map(|text| format!(" ({text:.300})")).unwrap_or_default();

@@ -58,7 +58,9 @@ impl Grid {
     /// Returns the table. Texts in its last column are wrapped if they are longer than `wrapped_width`.
     pub fn into_table(self, wrapped_width: Option<usize>) -> super::Table {
         let mut table = super::Table::new(&self.headers);
-        self.rows.into_iter().for_each(|row| table.add_row(row));
+        for row in self.rows {
+            table.add_row(row);
+        }
         if let Some(width) = wrapped_width {
             table.wrap_last_column(width);
         }
@@ -68,7 +70,7 @@ impl Grid {
     /// Returns the table with the sentences of its last column wrapped. If they have too little room, they go
     /// below their rows.
     pub fn into_wrapped_table(mut self, width: usize) -> super::Table {
-        if self.find_excess(width + self.find_wrappable_width()) == 0 || !self.ends_with_sentences() {
+        if self.fits_when_wrapped(width) || !self.ends_with_sentences() {
             let wrapped_width = self.find_wrapped_width(width);
             return self.into_table(wrapped_width);
         }
@@ -95,7 +97,12 @@ impl Grid {
         (texts + SPACING * self.headers.len().saturating_sub(1)).saturating_sub(width)
     }
 
-    /// Makes the table as narrow as `width`, as far as possible.
+    /// Returns whether the table fits into `width` if the sentences in its last column are wrapped.
+    fn fits_when_wrapped(&self, width: usize) -> bool {
+        self.find_excess(width + self.find_wrappable_width()) == 0
+    }
+
+    /// Makes the table as narrow as `width`, as far as possible, with the steps in the module's comment.
     pub fn fit(&mut self, width: usize) {
         self.remove_columns(width, |texts| texts.iter().all(|text| text.is_empty()));
         self.shorten_images(width);
@@ -127,18 +134,21 @@ impl Grid {
         words.map(|word| word.chars().count()).max().unwrap_or(0).min(MAX_WORD_LENGTH)
     }
 
-    /// Removes columns from the right while the table is too wide, if `is_removed` is true for their texts.
-    fn remove_columns(&mut self, width: usize, is_removed: impl Fn(&[&str]) -> bool) {
+    /// Removes columns from the right while the table is too wide, if `is_removable` is true for their texts.
+    /// Important columns and those with sentences are only removed if they are empty.
+    fn remove_columns(&mut self, width: usize, is_removable: impl Fn(&[&str]) -> bool) {
         for column in (0..self.headers.len()).rev() {
-            if self.find_excess(width + self.find_wrappable_width()) == 0 {
+            if self.fits_when_wrapped(width) {
                 return;
             }
             let texts: Vec<&str> = self.rows.iter().map(|row| row[column].as_str()).collect();
             let is_kept =
                 KEPT_COLUMNS.iter().chain(&WRAPPED_COLUMNS).any(|kept| *kept == self.headers[column]);
-            if is_removed(&texts) && (!is_kept || texts.concat().is_empty()) {
+            if is_removable(&texts) && (!is_kept || texts.concat().is_empty()) {
                 self.headers.remove(column);
-                self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+                for row in &mut self.rows {
+                    row.remove(column);
+                }
             }
         }
     }
@@ -146,7 +156,7 @@ impl Grid {
     /// Removes the year and the fraction of a second from times, if the table is too wide.
     fn shorten_times(&mut self, width: usize) {
         let Some(column) = self.headers.iter().position(|header| *header == "TIME") else { return };
-        if self.find_excess(width + self.find_wrappable_width()) == 0 {
+        if self.fits_when_wrapped(width) {
             return;
         }
         for row in &mut self.rows {
@@ -160,7 +170,9 @@ impl Grid {
     pub fn shorten_images(&mut self, width: usize) {
         let Some(column) = self.headers.iter().position(|header| *header == "IMAGE") else { return };
         if self.find_excess(width) > 0 {
-            self.rows.iter_mut().for_each(|row| row[column] = strip_registry(&row[column]).to_owned());
+            for row in &mut self.rows {
+                row[column] = strip_registry(&row[column]).to_owned();
+            }
         }
     }
 
@@ -169,12 +181,15 @@ impl Grid {
         for shortened in SHORTENED_COLUMNS {
             let Some(column) = self.headers.iter().position(|header| *header == shortened) else { continue };
             let keep_end = shortened == "IMAGE";
-            // Name and tag of an image stay complete, after the ellipsis.
-            let kept =
+            // The last part of an image's name, such as `web:2`, stays complete. The ellipsis before it takes
+            // one more character.
+            let min_length =
                 if keep_end { self.find_longest(column, |image| image.rsplit('/').next()) + 1 } else { 0 };
             let available = self.column_width(column).saturating_sub(self.find_excess(width));
-            let available = available.max(kept).max(MIN_SHORTENED_LENGTH);
-            self.rows.iter_mut().for_each(|row| row[column] = shorten(&row[column], available, keep_end));
+            let available = available.max(min_length).max(MIN_SHORTENED_LENGTH);
+            for row in &mut self.rows {
+                row[column] = shorten(&row[column], available, keep_end);
+            }
         }
     }
 }

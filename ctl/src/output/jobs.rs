@@ -1,4 +1,5 @@
-//! Tables of jobs and of their runs. Times are in the time zone of the job's schedule.
+//! Tables of jobs and of their runs. A run is one execution of a job, started by its schedule or on request.
+//! Times are in the time zone of the job's schedule.
 
 use super::{Table, fit_table};
 use jiff::{Timestamp, tz::TimeZone};
@@ -17,9 +18,9 @@ const SHORT_TIME: &str = "%b %d %H:%M %Z";
 pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
     let create_row = |job: &Service| {
         let mut row = job_row(job);
-        let is_own =
+        let is_overdue =
             |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
-        if let Some(problem) = problems.iter().find(is_own) {
+        if let Some(problem) = problems.iter().find(is_overdue) {
             // Replace the columns RESULT and MESSAGE.
             row.truncate(row.len() - 2);
             row.extend(["overdue".to_owned(), problem.reason.clone()]);
@@ -32,14 +33,18 @@ pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
     )
 }
 
+/// Returns the cells NAME, SCHEDULE, NEXT, LAST, RESULT and MESSAGE of a job.
 fn job_row(job: &Service) -> Vec<String> {
     let name = job.name.clone();
     if !job.has_runs() {
+        // This job runs only when it is created or changed, so it has no schedule and no list of runs.
+        // `given_up` is set if the cluster no longer restarts its tasks.
         let result = if job.given_up.is_empty() { format_running(job) } else { "failed".to_owned() };
         return vec![name, String::new(), String::new(), String::new(), result, job.waiting.clone()];
     }
     let is_waiting = |run: &&JobRun| run.state() == Some(ExecutionState::Waiting);
-    // A run that has not ended says more than the later ones that were skipped because of it.
+    // Show the running run, because it says more than later ones that were skipped because of it. Otherwise
+    // show the last run that does not wait.
     let last = job.runs.iter().find(|run| is_running(run)).or(job.runs.iter().rfind(|run| !is_waiting(run)));
     let next = match job.next_run {
         _ if job.schedule().is_none() => format!("{} waiting", job.runs.iter().filter(is_waiting).count()),
@@ -63,6 +68,8 @@ fn job_row(job: &Service) -> Vec<String> {
 pub fn run_table(job: &Service) -> Table {
     let has_parameters = !job.parameters().is_empty();
     let row = |run: &JobRun| {
+        // A run without a task has never started. For an ended run, `since` is the time of its end, in
+        // milliseconds.
         let has_duration = !is_running(run) && !run.task.is_empty();
         let duration = Duration::from_secs(run.since.saturating_sub(run.started).div_ceil(1000));
         vec![
@@ -74,6 +81,8 @@ pub fn run_table(job: &Service) -> Table {
             },
             run.state.clone(),
             if has_duration { humantime::format_duration(duration).to_string() } else { String::new() },
+            // The task whose log explains the result. It is "deleted" if the run had a task, but its log is
+            // gone.
             match run.find_task_with_log() {
                 "" if !run.task.is_empty() => "deleted",
                 task => task,

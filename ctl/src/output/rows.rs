@@ -1,4 +1,5 @@
-//! Tables of objects. The description of each kind has its columns and cells.
+//! Builds tables of objects. Each kind of object provides its own `Row` of cells (trait `Described`). A cell
+//! with `is_wide` is only shown with `-o wide`.
 
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,7 @@ fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
             grid.fit(width);
             return grid.into_wrapped_table(width);
         }
+        // Without a terminal, all columns stay, and only long texts are shortened.
         None if !wide => {
             grid.shorten_images(DEFAULT_WIDTH);
             if matches!(objects, [Object { object: Some(object::Object::Service(_)) }, ..]) {
@@ -86,8 +88,9 @@ pub fn format_value(value: Value) -> String {
     }
 }
 
-/// Returns the name of an image for tables: without its digest, and as the user wrote it if it is in the part
-/// of the registry that belongs to `docker`.
+/// Returns the name of an image for tables, without its digest. Images that users have built or pulled with
+/// `docker` are stored below `docker/` in the cluster's registry. They are shown with their original short
+/// name, such as `nginx:1`.
 fn format_image(image: &str) -> String {
     let name = strip_digest(image);
     let parsed = name.parse::<ImageName>().ok();

@@ -27,7 +27,8 @@ pub struct Table {
     terminal_width: Option<usize>,
 }
 
-/// Index and width of each column that stands in the rows.
+/// The columns that are printed in the rows, each as `(index, width)`. The cells of all other columns go
+/// below their row.
 #[derive(Clone)]
 pub struct Layout(Vec<(usize, usize)>);
 
@@ -42,8 +43,10 @@ enum ColumnPriority {
 }
 
 impl Layout {
+    /// Returns whether the columns exceed the terminal. A single column is always accepted.
     fn is_too_wide(&self, terminal_width: Option<usize>) -> bool {
         let needed: usize = self.0.iter().map(|(_, width)| width + SPACING).sum();
+        // `needed` includes a spacing after the last column, which is not printed.
         self.0.len() > 1 && terminal_width.is_some_and(|width| needed > width + SPACING)
     }
 }
@@ -82,15 +85,20 @@ impl Table {
         self.wrapped_width = Some(width);
     }
 
-    /// Returns the text of one of several tables that look like a single table. The first has the headers,
-    /// and sets `first`.
+    /// Returns the text of one of several tables that look like a single table. The caller keeps `first`
+    /// between the calls. If it is `None`, this table is the first: it prints the headers, and stores its
+    /// layout there.
     pub fn render_after(mut self, first: &mut Option<Layout>) -> String {
         self.continued.clone_from(first);
-        first.get_or_insert_with(|| self.choose_layout());
+        if first.is_none() {
+            *first = Some(self.choose_layout());
+        }
         self.render()
     }
 
-    /// Returns the columns that fit into the terminal. Within a rank, narrow columns get their place first.
+    /// Returns the columns that fit into the terminal. Columns get their place in the order of their
+    /// priority, and narrow ones first among those with the same priority. A table that continues another one
+    /// keeps its columns as far as they fit.
     fn choose_layout(&self) -> Layout {
         let measure = |column: usize| {
             let texts = self.rows.iter().chain([&self.headers]).filter_map(|row| row.get(column));
@@ -99,7 +107,7 @@ impl Table {
         if let Some(Layout(columns)) = &self.continued {
             let mut layout =
                 Layout(columns.iter().map(|&(column, width)| (column, width.max(measure(column)))).collect());
-            // Only the last columns can leave without a shift of the others.
+            // Drop columns only from the right, so that the others stay below their headers.
             while layout.is_too_wide(self.terminal_width) {
                 layout.0.pop();
             }
@@ -107,6 +115,7 @@ impl Table {
         }
         let count = self.rows.iter().chain([&self.headers]).map(Vec::len).max().unwrap_or(0);
         let mut columns = Vec::from_iter((0..count).map(|column| (column, measure(column))));
+        // The caller of `wrap_last_column` has already made the table fit.
         if self.wrapped_width.is_some() {
             return Layout(columns);
         }
@@ -118,6 +127,7 @@ impl Table {
                 layout.0.pop();
             }
         }
+        // Restore the order of the columns.
         layout.0.sort_unstable();
         layout
     }
@@ -149,7 +159,7 @@ impl Table {
         for row in &self.rows {
             table.add_row(create_cells(row, &layout, has_colours));
         }
-        // comfy-table counts the spaces beside a text.
+        // In comfy-table, the width of a column includes its padding.
         let convert = |width: usize| Width::Fixed(u16::try_from(width + SPACING).unwrap_or(u16::MAX));
         if self.continued.is_some() {
             table.set_constraints(
@@ -165,6 +175,8 @@ impl Table {
         for (number, line) in table.to_string().lines().enumerate() {
             // The first character of each line is the left padding of the first column.
             text.extend([line.strip_prefix(' ').unwrap_or(line).trim_end(), "\n"]);
+            // Each line after the headers is one row. A wrapped table has more lines than rows, but nothing
+            // to print below them.
             if let Some(index) = number.checked_sub(usize::from(has_headers)) {
                 text += &self.render_notes(index, &layout);
             }

@@ -1,4 +1,8 @@
 //! `wharf cp`: copies files between a running task and this machine.
+//!
+//! The files are streamed as a tar archive, through a session with the task's node. Paths have the same
+//! meaning as in `docker cp`: `DIR/.` stands for the contents of a directory (`contents_only`), and a path
+//! that ends with a slash must be a directory.
 
 use crate::{
     cli::Cp,
@@ -46,11 +50,10 @@ impl Endpoint {
         if bytes == b"-" {
             return Ok(Endpoint::Stream);
         }
-        let colon = bytes
-            .iter()
-            .position(|byte| *byte == b':')
-            .filter(|index| *index > 0 && !matches!(bytes[0], b'/' | b'.'));
-        let Some(colon) = colon else { return Ok(Endpoint::Local(text.into())) };
+        let colon = match bytes.iter().position(|byte| *byte == b':') {
+            Some(index) if index > 0 && !matches!(bytes[0], b'/' | b'.') => index,
+            _ => return Ok(Endpoint::Local(text.into())),
+        };
         let task = &bytes[..colon];
         let path = &bytes[colon + 1..];
         if path.is_empty() {
@@ -113,10 +116,11 @@ async fn open_copy_out(
 /// Copies files from a task to this machine.
 async fn copy_out(client: &Client, args: &Cp, task: &str, path: &[u8], to: PathBuf) -> Result<()> {
     let (mut session, is_directory) = open_copy_out(client, task, path, args.follow_link).await?;
-    // Paths in a task start at its root, even without a slash.
+    // Paths in a task start at its root, even without a slash. `name` is the last component of the path.
     let copy_path = CopyPath::new(&[b"/", path].concat());
     let name = copy_path.split().map(|(_, name)| name.to_vec()).unwrap_or_default();
     let source = CopySource { name, is_directory, contents_only: copy_path.contents_only };
+    // With `--archive`, the files keep their owners. Otherwise they belong to the user.
     let ownership = if args.archive { Ownership::Archive } else { Ownership::Caller };
     let (sender, reader) = chunk_reader();
     let unpacking = spawn_blocking(move || {
@@ -169,6 +173,8 @@ fn resolve_destination(
     };
     let name = to.file_name().unwrap_or_default().as_bytes();
     let must_be_directory = copy_path.has_trailing_slash || copy_path.contents_only;
+    // `is_inside` is true if the source is copied into the directory `to`. Otherwise the copy itself gets the
+    // path `to`, so it is unpacked in the parent directory.
     let (is_inside, mapping) = resolve_target(source, target_kind, must_be_directory, name)
         .map_err(|reason| failure_at(&to, &reason))?;
     let directory = match to.parent() {
@@ -207,14 +213,14 @@ async fn copy_in(client: &Client, args: &Cp, from: &Path, task: &str, path: &[u8
         contents: copy_path.contents_only,
     };
     let session = open_copy_in(client, task, path, args.archive, Some(source)).await?;
-    let (mut writer, pieces) = chunk_writer(FRAME_DATA_SIZE);
-    let name = if copy_path.contents_only { PathBuf::from("./") } else { name.into() };
+    let (mut writer, chunks) = chunk_writer(FRAME_DATA_SIZE);
+    let name_in_archive = if copy_path.contents_only { PathBuf::from("./") } else { name.into() };
     let packing = spawn_blocking(move || {
-        pack(file, &name, &IdMaps::default(), MountedContent::Included, &mut writer)?;
+        pack(file, &name_in_archive, &IdMaps::default(), MountedContent::Included, &mut writer)?;
         writer.flush().map_err(|error| CopyError::Write(error.into()))
     });
     let packed = async { packing.await?.map_err(|error| copy_failure(&error)) };
-    send_archive(session, pieces, packed).await
+    send_archive(session, chunks, packed).await
 }
 
 /// Opens a session that unpacks an archive at a path in a task. `source` describes the copied file, and is

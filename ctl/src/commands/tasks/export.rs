@@ -24,6 +24,7 @@ pub(crate) async fn export(client: &Client, args: Export) -> Result<()> {
     let what = Some(What::Export(v1::Export {}));
     let mut session = open_session(client, Interaction { target, what }).await?;
     let Some(path) = args.output else { return session.print_output().await };
+    // Write to a temporary file beside the target, which is only renamed when the archive is complete.
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(directory.unwrap_or(std::path::Path::new(".")))?;
     while let Some(frame) = session.next_frame().await? {

@@ -35,8 +35,9 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let since = parse_time(&args.since)?;
     let until = parse_time(&args.until)?;
     let mut targets = names::resolve_services_and_tasks(client, &args.targets, |_| true).await?;
-    let all = args.all || args.since.is_some() || args.until.is_some();
-    if all {
+    // A time range can reach back to tasks that no longer exist, so it implies `--all`.
+    let includes_removed = args.all || args.since.is_some() || args.until.is_some();
+    if includes_removed {
         add_removed_services(client, &args.targets, &mut targets).await?;
     }
     if targets.len() > MAX_STREAMS {
@@ -47,18 +48,13 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     }
     // The controller may wait for a task to start only if the user has named a single task or service. In a
     // stack, waiting would hold back the lines of the other services.
-    let (waits, is_single_task) = match (&targets[..], &args.targets[..]) {
-        ([ResolvedName::Task(_)], _) => (true, true),
-        ([ResolvedName::Service(full)], [given]) => {
-            (full == given || full.ends_with(&format!("/{given}")), false)
-        }
-        _ => (false, false),
-    };
-    let source = |target: ResolvedName| {
+    let is_single_task = matches!(&targets[..], [ResolvedName::Task(_)]);
+    let may_wait = is_single_task || is_one_named_service(&targets, &args.targets);
+    let create_source = |target: ResolvedName| {
         let (ResolvedName::Stack(target) | ResolvedName::Service(target) | ResolvedName::Task(target)) =
             target;
         let tail = args.tail;
-        let no_wait = !waits || args.follow;
+        let no_wait = !may_wait || args.follow;
         let request = LogsRequest {
             target,
             tail,
@@ -66,15 +62,17 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             until,
             no_wait,
             finds_removed: true,
-            all,
+            all: includes_removed,
             ..LogsRequest::default()
         };
         LogSource::new(client, request)
     };
-    let mut sources: Vec<LogSource<'_>> = targets.into_iter().map(source).collect();
+    let mut sources: Vec<LogSource<'_>> = targets.into_iter().map(create_source).collect();
     let printer = Printer { timestamps: args.timestamps, coloured: use_colours() };
+    // First print the existing lines, sorted by time.
     match args.tail {
-        // Each attempt of a slot has its own log, so its last lines are known only when all logs are read.
+        // Each task of a slot has its own log, so the slot's last lines are only known when all logs are
+        // read.
         Some(tail) => {
             let mut entries = Vec::new();
             merge(&mut sources, |entry| {
@@ -84,18 +82,21 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             .await?;
             keep_last_lines(entries, tail).iter().try_for_each(|entry| printer.print(entry))?;
         }
+        // The followed streams below deliver the existing lines too.
         None if args.follow => {}
         None => merge(&mut sources, |entry| printer.print(&entry)).await?,
     }
     if !args.follow {
-        // A service may keep tasks on lost nodes for a long time, so only a task that the user has named
-        // counts.
+        // An unreadable log only fails the command if the user has named this task, because a service may
+        // keep tasks on lost nodes for a long time.
         if is_single_task && sources.iter().any(LogSource::is_incomplete) {
             return Err(Failure::failed("the log is incomplete"));
         }
         return Ok(());
     }
-    sources.iter_mut().for_each(LogSource::follow);
+    for source in &mut sources {
+        source.follow();
+    }
     let mut entries = select_all(sources.into_iter().map(|source| Box::pin(source.entries())));
     while let Some(entry) = entries.next().await {
         printer.print(&entry?)?;
@@ -103,16 +104,26 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     Ok(())
 }
 
-/// Adds the services that have left the stacks among `names`, the latest first, as far as there are streams
-/// for them.
+/// Returns whether the only target is a service that the user has named, and not the only service of a named
+/// stack.
+fn is_one_named_service(targets: &[ResolvedName], names: &[String]) -> bool {
+    match (targets, names) {
+        ([ResolvedName::Service(full)], [given]) => full == given || full.ends_with(&format!("/{given}")),
+        _ => false,
+    }
+}
+
+/// For each stack among `names`, adds its removed services whose logs still exist to `targets`. The latest
+/// come first, until there are `MAX_STREAMS` targets.
 async fn add_removed_services(
     client: &Client,
     names: &[String],
     targets: &mut Vec<ResolvedName>,
 ) -> Result<()> {
     for name in names {
-        // The controller itself finds the logs of a stack that is gone. A service has precedence over a stack
-        // of its name.
+        // Only the names of existing stacks matter, which `targets` has as their services. If the name itself
+        // is a target, it is a service, a task, or a removed stack, whose logs the controller finds by
+        // itself.
         let is_named = |target: &ResolvedName| match target {
             ResolvedName::Service(full) => full.split_once('/').is_some_and(|(_, short)| short == name),
             ResolvedName::Stack(given) | ResolvedName::Task(given) => given == name,
@@ -134,10 +145,13 @@ async fn add_removed_services(
         let mut left_out = 0;
         for log in removed.logs.into_iter().rev().filter(|log| log.stack == *name) {
             let service = ResolvedName::Service(log.service);
-            match (targets.contains(&service), targets.len() < MAX_STREAMS) {
-                (true, _) => {}
-                (false, true) => targets.push(service),
-                (false, false) => left_out += 1,
+            if targets.contains(&service) {
+                continue;
+            }
+            if targets.len() < MAX_STREAMS {
+                targets.push(service);
+            } else {
+                left_out += 1;
             }
         }
         if left_out > 0 {
@@ -160,7 +174,7 @@ fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
         .into_iter()
         .rev()
         .filter(|entry| {
-            // The tasks of a slot have the same name.
+            // The tasks of a slot have the same name, so they share a count.
             let count = counts.entry(entry.task.clone()).or_default();
             if !is_message(entry) {
                 *count += 1;

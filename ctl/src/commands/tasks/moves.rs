@@ -1,4 +1,7 @@
 //! `wharf move` and `wharf node drain --live`: move running tasks to other nodes.
+//!
+//! A live move keeps the task's processes and their memory. With `restart`, the task is stopped instead, and
+//! a successor starts on the new node. An empty `to` lets the cluster choose the node.
 
 use crate::{
     cli::Move,
@@ -31,6 +34,7 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
             Ok(()) => return print_new_node(client, &task).await,
             Err(refusal) => refusal,
         };
+        // This code means that the task cannot move live. Only then is a restart worth offering.
         if refusal.code() != Code::FailedPrecondition || !can_restart(client, &task, &to).await? {
             return Err(refusal.into());
         }
@@ -56,6 +60,7 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
 pub(in crate::commands) async fn move_all_from(client: &Client, node: &str) -> Result<()> {
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
+    // The tasks of global services have slot 0.
     for task in tasks.iter().filter(|task| task.is_starting_or_running() && task.slot != 0) {
         match request_move(client, task, "", false).await? {
             Ok(()) => print_new_node(client, task).await?,
@@ -89,7 +94,8 @@ async fn find_task(client: &Client, target: &str) -> Result<Task> {
     }
 }
 
-/// Returns whether the cluster could start a successor of a task on another node.
+/// Returns whether the cluster could start a successor of a task on the node `to`: that must be another node,
+/// and the service must be replicated.
 async fn can_restart(client: &Client, task: &Task, to: &str) -> Result<bool> {
     let request = GetRequest { names: vec![task.service.clone()], ..list_request(Kind::Service) };
     let mut specs = into_services(client.get(&request).await?).into_iter().filter_map(|service| service.spec);

@@ -18,11 +18,11 @@ pub(crate) async fn set_paused(client: &Client, args: &Pause, paused: bool) -> R
     let mut last_failure: Option<Failure> = None;
     for target in &args.targets {
         for name in list_running_tasks_of(client, target).await? {
-            if let Err(failure) = set_task_paused(client, name, paused).await
-                && let Some(previous) = last_failure.replace(failure)
-            {
+            let Err(failure) = set_task_paused(client, name, paused).await else { continue };
+            if let Some(previous) = &last_failure {
                 eprintln!("wharf: {}", previous.message);
             }
+            last_failure = Some(failure);
         }
     }
     last_failure.map_or(Ok(()), Err)

@@ -59,22 +59,26 @@ pub(crate) async fn forward_ports(client: &Client, args: &PortForward) -> Result
             sanitize(&target)
         ))?;
     }
+    // One stream with the new connections of all listeners, each with its remote port.
     let mut accepted = stream::select_all(listeners.iter().map(|(listener, port)| {
         stream::poll_fn(move |context| {
             listener.poll_accept(context).map_ok(|(stream, _)| (stream, *port)).map(Some)
         })
     }));
     let mut connections = FuturesUnordered::new();
-    let mut addresses = pin!(client.follow_addresses());
+    // The command can run for long, so it keeps the controllers' addresses up to date. This future never
+    // ends.
+    let mut address_updates = pin!(client.follow_addresses());
     loop {
         tokio::select! {
             Some(accepted) = accepted.next(), if connections.len() < MAX_CONNECTIONS => match accepted {
                 Ok((stream, port)) => connections.push(serve_connection(client, &target, port, stream)),
-                // There are too many open files, until some connections end.
+                // The process has too many open files. Try again when a connection has ended, or after a
+                // delay.
                 Err(_) => drop(timeout(RETRY_DELAY, connections.next()).await),
             },
             Some(()) = connections.next() => {}
-            never = &mut addresses => match never {},
+            never = &mut address_updates => match never {},
         }
     }
 }
@@ -93,11 +97,13 @@ async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
     let what = Some(What::Connect(PortConnection { port: port.into() }));
     let connected = async {
         let mut session = open_session(client, Interaction { target: target.to_owned(), what }).await?;
+        // The first frame confirms the connection.
         session.next_frame().await?;
         Ok(session)
     };
     connected.await.map_err(|mut failure: Failure| {
-        // Programs below feature level 7 send no cause with this refusal.
+        // Controllers and agents below feature level 7 send this refusal only as text, so the text is
+        // matched.
         if failure.message.contains("not supported by this version") {
             failure.message =
                 format!("cannot forward ports of {target}: upgrade the controllers and its node first");
@@ -107,7 +113,7 @@ async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
 }
 
 async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: TcpStream) {
-    // Small requests must not wait for each other. Without this option, they are only slower.
+    // Send small requests without delay. If this fails, they are only slower.
     let _ = stream.set_nodelay(true);
     let forwarded = async {
         let session = connect(client, target, port).await?;
@@ -133,7 +139,8 @@ async fn copy_input(mut from_user: ReadHalf<'_>, sender: mpsc::Sender<ClientFram
             0 => client_frame::Frame::EndOfInput(EndOfInput {}),
             _ => client_frame::Frame::Input(buffer[..count].to_vec().into()),
         };
-        // The rest of the output follows, or the reason why the session has ended.
+        // The input or the session has ended. Do not return, because `copy_output` still has to deliver the
+        // rest of the output, or report why the session has ended.
         if sender.send(frame.into()).await.is_err() || count == 0 {
             return pending().await;
         }

@@ -64,30 +64,32 @@ pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
         remove: args.rm,
         detach: args.detach,
         input: args.interactive,
+        // `open_run_session` repeats the request if the connection is lost, so controllers must keep the run.
         resumable: true,
     };
     let session = open_run_session(client, run).await?;
     if args.detach {
         // This session ends as soon as the task has been created.
         session.run(SessionOptions::default()).await?;
-        // All runs are services in this stack.
+        // The cluster keeps each such task as a service in the stack `run`.
         return output::print_line(&format!("{}/{name}", wharf_cluster::model::RUN_STACK));
     }
     session.run(options).await
 }
 
-/// Chooses when the node pulls the image if the user does not: it checks whether the tag refers to another
-/// image now, unless the registry does not have the image or does not respond. Then the node uses the image
+/// Chooses the pull policy if the user has given none. It is `Always` if the registry resolves the tag, so
+/// that the task gets the current image. Otherwise it is `Missing`, so that a node can still use the image
 /// that it has.
 async fn choose_pull_policy(client: &Client, image: &str) -> PullPolicy {
     // The cluster rejects invalid names. An image with a digest never changes.
     let Some(name) = image.parse::<ImageName>().ok().filter(|name| name.digest().is_none()) else {
         return PullPolicy::Missing;
     };
-    // A node asks, because this machine may not reach the registry.
+    // Ask through a node, because this machine may not reach the registry.
     let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, nodes::resolve_digest(client, &name)).await;
     let cause = match resolved {
         Ok(Ok(_)) => return PullPolicy::Always,
+        // The registry lacks the image or denies access. A node may still have the image.
         Ok(Err(cause)) if cause.is_final() => return PullPolicy::Missing,
         Ok(Err(cause)) => cause.message,
         Err(_) => "its registry does not respond in time".to_owned(),
@@ -98,7 +100,8 @@ async fn choose_pull_policy(client: &Client, image: &str) -> PullPolicy {
     PullPolicy::Missing
 }
 
-/// Returns a name that consists of the image name and a random suffix.
+/// Returns a name that consists of the image name and a random suffix: `example.org/team/web:2` gives a name
+/// like `web-x7k2m`.
 fn generate_name(image: &str) -> String {
     let image = image.split('@').next().unwrap_or(image);
     let without_registry = image.rsplit('/').next().unwrap_or(image);

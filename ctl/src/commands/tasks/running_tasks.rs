@@ -14,7 +14,8 @@ use wharf_proto::v1::{GetRequest, Kind, Task};
 /// If the service does not exist, or none of its tasks is running.
 pub(in crate::commands) async fn list_running_tasks_of(client: &Client, target: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    // The result has one entry for each name, so this loop runs once.
+    // A name has one entry, except for a project of `docker compose`, which has one for each container. Only
+    // the tasks of the last entry are returned.
     for named in names::resolve(client, &[target.to_owned()]).await? {
         let (kind, name, request) = match named {
             ResolvedName::Task(name) => return Ok(vec![name]),

@@ -31,6 +31,18 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Escape sequence that clears the terminal and moves the cursor to the upper left corner.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
+/// Message from the stream of one task.
+enum Report {
+    Sample {
+        task: String,
+        usage: Usage,
+    },
+    /// The task has ended, or its stream has failed.
+    Ended {
+        task: String,
+    },
+}
+
 /// Resource usage of a task.
 #[derive(Clone, Default)]
 struct TaskUsage {
@@ -60,7 +72,7 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
         return history::print_history(client, &args).await;
     }
     let names = select_tasks(client, &args.targets).await?;
-    // Each task has a stream, which sends its name with each sample, and with `None` at its end.
+    // Each task has its own stream, and all of them report to this channel.
     let (sender, mut samples) = mpsc::channel(names.len());
     let mut usages: BTreeMap<String, TaskUsage> = BTreeMap::new();
     for name in names {
@@ -70,7 +82,7 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
         tokio::spawn(send_samples(name, session, sender.clone()));
     }
     drop(sender);
-    // The other formats print a table.
+    // `None` for the formats that print a table.
     let document_format = Some(args.output).filter(|format| matches!(format, Format::Json | Format::Yaml));
     if args.no_stream {
         // After the timeout, tasks on unresponsive nodes are shown without their usage.
@@ -85,7 +97,7 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
     loop {
         tokio::select! {
             sample = samples.recv() => match sample {
-                Some((name, Some(usage))) => {
+                Some(Report::Sample { task: name, usage }) => {
                     let task = usages.entry(name.clone()).or_default();
                     task.add_sample(usage);
                     if let Some(format) = document_format
@@ -94,7 +106,7 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
                         print_document(&name, task, format)?;
                     }
                 }
-                Some((name, None)) => drop(usages.remove(&name)),
+                Some(Report::Ended { task }) => drop(usages.remove(&task)),
                 None => return Ok(()),
             },
             () = tokio::time::sleep_until(next_refresh) => {
@@ -108,14 +120,11 @@ pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
 }
 
 /// Receives samples until the CPU usage of every running task is known.
-async fn collect_once(
-    samples: &mut mpsc::Receiver<(String, Option<Usage>)>,
-    usages: &mut BTreeMap<String, TaskUsage>,
-) {
+async fn collect_once(samples: &mut mpsc::Receiver<Report>, usages: &mut BTreeMap<String, TaskUsage>) {
     while usages.values().any(|task| task.cpu_percent.is_none()) {
         match samples.recv().await {
-            Some((name, Some(usage))) => usages.entry(name).or_default().add_sample(usage),
-            Some((name, None)) => drop(usages.remove(&name)),
+            Some(Report::Sample { task, usage }) => usages.entry(task).or_default().add_sample(usage),
+            Some(Report::Ended { task }) => drop(usages.remove(&task)),
             None => return,
         }
     }
@@ -142,20 +151,20 @@ async fn select_tasks(client: &Client, targets: &[String]) -> Result<Vec<String>
     Ok(names)
 }
 
-/// Sends the samples of one task, and `None` once it has ended.
-async fn send_samples(name: String, mut session: Session, sender: mpsc::Sender<(String, Option<Usage>)>) {
+/// Reports the samples of one task, and then its end.
+async fn send_samples(name: String, mut session: Session, sender: mpsc::Sender<Report>) {
     loop {
-        let usage = match session.next_frame().await {
-            Ok(Some(Frame::Usage(usage))) => Some(usage),
+        let report = match session.next_frame().await {
+            Ok(Some(Frame::Usage(usage))) => Report::Sample { task: name.clone(), usage },
             Ok(Some(_)) => continue,
-            Ok(None) => None,
+            Ok(None) => Report::Ended { task: name.clone() },
             Err(failure) => {
                 eprintln!("wharf: {name}: {}", sanitize(&failure.message));
-                None
+                Report::Ended { task: name.clone() }
             }
         };
-        let has_ended = usage.is_none();
-        if sender.send((name.clone(), usage)).await.is_err() || has_ended {
+        let has_ended = matches!(report, Report::Ended { .. });
+        if sender.send(report).await.is_err() || has_ended {
             return;
         }
     }

@@ -38,6 +38,7 @@ async fn wait_for_exit(client: &Client, name: &str) -> Result<i32> {
     // running task, or else the newest. After that, only changes of these tasks matter, and not their
     // successors.
     let mut waited: BTreeMap<String, Task> = BTreeMap::new();
+    // The watch first reports all existing tasks, then `Listed`, and then changes.
     let mut is_listed = false;
     while let Some(update) = updates.next().await {
         match update? {

@@ -2,7 +2,11 @@
 //! backups, which go to a repository.
 //!
 //! Each command builds a `VolumeJobRequest` for the named volumes, or for the suitable volumes of a stack.
-//! The leader runs it as a job, and streams its progress. It cancels the job if the connection is lost.
+//! The leader runs it as a *volume job*, and streams its progress. It cancels the job if the connection is
+//! lost. The field `programs` says whether the processes that use a volume are paused or stopped meanwhile.
+//!
+//! A *project directory* is a volume that holds a bind mount with a relative path, such as `./data`. Such
+//! directories can lie within each other.
 
 use super::super::{
     confirm,
@@ -27,7 +31,8 @@ use wharf_proto::v1::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Snapshot,
-    /// `needs_policy` is true if the command names no repository.
+    /// `needs_policy` is true if the command names no repository, so that each volume needs its own backup
+    /// settings.
     Backup {
         needs_policy: bool,
     },
@@ -118,14 +123,17 @@ pub(super) async fn check(
     print_line("no damage was found")
 }
 
-/// Prints a line to standard error if the backups of a volume wait for a person.
+/// Prints a line to standard error if the backups of a volume are paused, or if its repository has failed a
+/// check.
 pub(super) fn print_backup_trouble(volume: &Volume) {
     let name = &volume.name;
     if volume.backups_paused {
         eprintln!("{}", sanitize(&format!("the backups of {name} are paused: {}", describe_pause(name))));
     }
-    if let Some(check) =
-        volume.repository_check.as_ref().filter(|check| volume.backups_declared && !check.message.is_empty())
+    // The check only matters while a stack still declares these backups.
+    if let Some(check) = &volume.repository_check
+        && volume.backups_declared
+        && !check.message.is_empty()
     {
         let advice = format!("to check it again: wharf volume check {name}");
         eprintln!(
@@ -137,7 +145,7 @@ pub(super) fn print_backup_trouble(volume: &Volume) {
 
 /// Fetches the named volumes after a command has changed them, and calls [`print_backup_trouble`] for each.
 pub(super) async fn report_backup_trouble(client: &Client, names: &[String]) {
-    // The command itself was successful.
+    // An error is ignored, because the command itself was successful.
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
     volumes.iter().filter(|volume| names.contains(&volume.name)).for_each(print_backup_trouble);
 }
@@ -168,30 +176,24 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let is_whole_stack = args.volumes.stack.is_some();
     let mut request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    if let (Some(What::RestoreSnapshot(snapshot)), true) = (&request.what, is_whole_stack) {
+    if is_whole_stack && let Some(What::RestoreSnapshot(snapshot)) = &request.what {
         request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
     }
-    let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
-    // Directories of a project can be nested. Only the user knows whether the inner ones are to be restored,
-    // too.
-    let inner =
-        restored().flat_map(|volume| &volume.inner_volumes).filter(|inner| !request.names.contains(inner));
-    for name in BTreeSet::from_iter(inner) {
-        let name = sanitize(name);
-        eprintln!(
-            "warning: volume {name} lies within this directory, and keeps its data unless you name it, too"
-        );
-    }
-    // The cluster knows only the backups that it has made with a volume's own settings.
-    let is_own_latest = matches!(&request.what, Some(What::RestoreBackup(id)) if id == "latest")
+    let restored: Vec<&Volume> =
+        volumes.iter().filter(|volume| request.names.contains(&volume.name)).collect();
+    warn_about_inner_volumes(&restored, &request.names);
+    // The question shows the age of the latest backup. The cluster only knows that age for backups that it
+    // has made of these volumes with their own settings, so not for another repository or another volume
+    // (`--of`).
+    let is_age_known = matches!(&request.what, Some(What::RestoreBackup(id)) if id == "latest")
         && request.backup.is_none()
         && args.of.is_none();
-    let oldest = restored().filter_map(|volume| Some(volume.last_backup.as_ref()?.at)).min();
+    let oldest = restored.iter().filter_map(|volume| Some(volume.last_backup.as_ref()?.at)).min();
     let age = match oldest {
-        Some(time) if is_own_latest => format!(", which is {} old", format_age(time)),
+        Some(time) if is_age_known => format!(", which is {} old", format_age(time)),
         _ => String::new(),
     };
-    let users = restored().flat_map(|volume| volume.used_by.iter().cloned());
+    let users = restored.iter().flat_map(|volume| volume.used_by.iter().cloned());
     let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let names = request.names.join(", ");
     let restart =
@@ -208,8 +210,21 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Returns `names` without the directories of the project that do not have this snapshot. A directory lacks
-/// it if it was first written after the snapshot of its stack was taken.
+/// Warns about the project directories that lie within the restored ones, but are not among `names`. They are
+/// not added, because only the user knows whether they should be restored too.
+fn warn_about_inner_volumes(restored: &[&Volume], names: &[String]) {
+    let inner =
+        restored.iter().flat_map(|volume| &volume.inner_volumes).filter(|inner| !names.contains(inner));
+    for name in BTreeSet::from_iter(inner) {
+        let name = sanitize(name);
+        eprintln!(
+            "warning: volume {name} lies within this directory, and keeps its data unless you name it, too"
+        );
+    }
+}
+
+/// Returns `names` without the project directories that do not have this snapshot. A directory lacks it if it
+/// was first written after the snapshot of its stack was taken.
 async fn omit_later_directories(
     client: &Client,
     volumes: &[Volume],
@@ -243,6 +258,8 @@ pub(super) async fn read_snapshots(client: &Client, name: &str) -> Result<Vec<Sa
         .copies)
 }
 
+/// Returns the request for the operation `what` on the selected volumes. A repository in the arguments
+/// replaces the volumes' own backup settings.
 async fn create_request(
     client: &Client,
     volumes: VolumeSelection,
@@ -293,6 +310,7 @@ fn is_of_stack(service: &str, stack: &str) -> bool {
     service.split('/').next() == Some(stack)
 }
 
+/// Returns why a command for a whole stack leaves a volume out, or `None` if it includes the volume.
 fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option<&'static str> {
     let spec = volume.spec.clone().unwrap_or_default();
     if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) {
@@ -308,6 +326,7 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() {
         return Some("it has no x-wharf-backup");
     }
+    // `homes` are the nodes with the volume's data.
     match volume.homes.len() {
         0 => Some("it is on no node yet"),
         1 => None,
@@ -318,9 +337,10 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
 /// Result of a job.
 #[derive(Default)]
 pub(in crate::commands) struct JobResult {
-    /// Names of its volumes, if the controller has added the volumes within a directory.
+    /// Names of all volumes of the job, if the controller has added project directories that lie within the
+    /// named ones.
     volumes: Option<Vec<String>>,
-    /// Snapshots or backups that it has named.
+    /// Snapshots or backups that the job has listed or created.
     pub(in crate::commands) copies: Vec<SavedCopy>,
 }
 
@@ -367,7 +387,7 @@ fn print_copies(copies: &[SavedCopy], kind: &str, format: Format) -> Result<()> 
             Ok(())
         }
         Format::Table | Format::Wide => {
-            // Only backups have the last columns.
+            // Only backups have a cluster, and only they get the last two columns.
             let columns = if copies.iter().any(|copy| !copy.cluster.is_empty()) { 6 } else { 4 };
             let mut table =
                 Table::new(&["VOLUME", &kind.to_uppercase(), "TIME", "AGE", "CLUSTER", "STARTED"][..columns]);

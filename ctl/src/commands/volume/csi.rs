@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{Kind, Object};
 
-/// Time for a driver to delete a volume. The cluster goes on afterwards.
+/// Longest wait for a driver to delete a volume. The cluster keeps trying after the command has given up.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -29,6 +29,7 @@ pub(super) async fn wait_until_deleted(client: &Client, mut names: Vec<&str>) ->
     let mut shown = String::new();
     while !names.is_empty() {
         let mut volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+        // Keep the volumes that still wait for their deletion. The other names are done, and leave the list.
         volumes.retain(|volume| volume.removing && names.contains(&volume.name.as_str()));
         for name in names.extract_if(.., |name| volumes.iter().all(|volume| volume.name != *name)) {
             print_line(&format!("volume {name} removed"))?;
@@ -44,6 +45,7 @@ pub(super) async fn wait_until_deleted(client: &Client, mut names: Vec<&str>) ->
                  wharf volume rm --force {name}"
             )));
         }
+        // `stuck` means that a call of the driver has failed or cannot be made. Show each reason once.
         if csi.stuck && waiting != shown {
             eprintln!("{waiting}");
             shown = waiting;

@@ -1,4 +1,4 @@
-//! Lists and cancels the snapshots, backups, restores and moves that are running.
+//! Lists and cancels *volume jobs*: the snapshots, backups, restores and moves that the leader is running.
 
 use super::copies::run_job;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 use std::time::Duration;
 use wharf_proto::v1::{NoArguments, RunningVolumeJob, VolumeJobRequest, volume_job_request::What};
 
-/// Time for which a list of volumes waits for the leader.
+/// Longest time for which `wharf volume ls` waits for the list of jobs.
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 async fn read_jobs(client: &Client) -> Result<Vec<RunningVolumeJob>> {
@@ -60,7 +60,8 @@ fn describe_progress(job: &RunningVolumeJob) -> String {
 
 /// Prints a line to standard error for each job with one of these volumes.
 pub(super) async fn print_hints(client: &Client, names: &[String]) {
-    // The list of volumes is also useful without a leader, and with one that cannot list jobs.
+    // Errors are ignored, so that `wharf volume ls` also works without a leader, and with one that cannot
+    // list jobs.
     let Ok(Ok(jobs)) = tokio::time::timeout(HINT_TIMEOUT, read_jobs(client)).await else { return };
     for job in jobs.iter().filter(|job| job.volumes.iter().any(|name| names.contains(name))) {
         let volumes = job.volumes.join(", ");

@@ -1,8 +1,11 @@
 //! Moves volumes to another node.
 //!
-//! The directories of a project can be nested, and must then be on the same node. So the *companions* of a
-//! volume follow it, one after the other. If one move fails, the volumes that have already moved are moved
-//! back.
+//! Volumes for bind mounts can lie within each other, such as `./data` and `./data/db`, and must then be on
+//! the same node. They are each other's *companions*. The companions that are not on the target node yet (the
+//! *followers*) move after the named volume, one after the other. If one move fails, the volumes that have
+//! already moved are moved back.
+//!
+//! The `homes` of a volume are the nodes that have its data.
 
 use super::copies::read_snapshots;
 use crate::{
@@ -18,11 +21,13 @@ use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{Kind, MoveVolumeRequest, Volume};
 
-/// Time in which a node deletes its copy of a volume that has left. The volume cannot return before.
+/// Time in which a node deletes its copy of a volume that has moved away. The volume cannot move back before
+/// that, so `move_back` retries for this long.
 const DELETION_TIME: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Moves a volume with the directories around and within it, then waits for the services that use them.
+/// Moves a volume and its followers to the node `to` (a name or id), and then waits for the services that use
+/// them.
 pub(super) async fn move_volume(
     client: &Client,
     name: String,
@@ -31,7 +36,7 @@ pub(super) async fn move_volume(
     wait_timeout: Duration,
 ) -> Result<()> {
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    // The controller rejects the move of a missing volume.
+    // If the volume does not exist, continue anyway, so that the controller reports that.
     let named = volumes.iter().find(|volume| volume.name == name);
     let is_follower = |other: &&Volume| {
         named.is_some_and(|named| named.companions.contains(&other.name))
@@ -48,15 +53,18 @@ pub(super) async fn move_volume(
             ))));
         }
     }
-    let moved = || named.into_iter().chain(followers.iter().copied());
-    let services = Vec::from_iter(moved().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
+    let affected: Vec<&Volume> = named.into_iter().chain(followers.iter().copied()).collect();
+    let services =
+        Vec::from_iter(affected.iter().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
     let before = follow::record_state_of_services(client, &services).await?;
-    let from = moved().flat_map(|volume| &volume.homes).find(|home| home.node != to);
+    // The node to which the volumes return after a failure.
+    let from = affected.iter().flat_map(|volume| &volume.homes).find(|home| home.node != to);
     let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
     // If an earlier run was interrupted after moving the named volume, only its followers remain.
     let has_arrived =
         named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to || home.node_id == to);
-    if names.is_empty() || !has_arrived {
+    let only_followers_remain = has_arrived && !followers.is_empty();
+    if !only_followers_remain {
         names.insert(0, name);
     }
     move_together(client, &names, from.map_or("", |home| &home.node), &to).await?;
@@ -66,8 +74,8 @@ pub(super) async fn move_volume(
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Moves all volumes of a set. After a failure, the moved volumes return, because a task needs all of them on
-/// one node.
+/// Moves volumes one after the other. After a failure, the moved volumes return to `from`, because a task
+/// needs all of them on one node.
 pub(crate) async fn move_together(client: &Client, names: &[String], from: &str, to: &str) -> Result<()> {
     for (index, name) in names.iter().enumerate() {
         let Err(failure) = request_move(client, name, &names[index + 1..], to).await else { continue };
@@ -97,7 +105,8 @@ async fn move_back(client: &Client, name: &str, followers: &[String], to: &str) 
     }
 }
 
-/// Moves one volume and shows the progress. The caller moves `followers` to the same node.
+/// Moves one volume and shows the progress. `followers` announces the volumes that the caller moves to the
+/// same node next. The controller refuses a move that would leave any other companion behind.
 async fn request_move(client: &Client, name: &str, followers: &[String], to: &str) -> Result<()> {
     let request = MoveVolumeRequest {
         request_id: request_id(),

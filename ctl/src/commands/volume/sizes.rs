@@ -1,4 +1,7 @@
-//! Asks nodes for the sizes of their volumes, and for the ages of the copies that they keep as standbys.
+//! Asks nodes for the sizes of their volumes, for `wharf volume ls` and similar commands.
+//!
+//! The `homes` of a volume are the nodes with its data. Its `standby` is a node that keeps a copy for
+//! failover, and reports the age of that copy.
 
 use crate::{client::Client, failure::Result, interact::open_session};
 use futures::{StreamExt, stream};
@@ -11,7 +14,7 @@ use wharf_proto::v1::{
     DescribeNode, Interaction, NodeDetails, Object, Volume, interaction::What, object, server_frame::Frame,
 };
 
-/// Time for all nodes to answer. The list is more important than its sizes.
+/// Time for all nodes to answer. After it, the volumes are listed without the missing sizes.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of nodes that are asked at the same time.
 const PARALLEL_REQUESTS: usize = 32;
@@ -34,23 +37,28 @@ pub(in crate::commands) async fn add_sizes(client: &Client, objects: &mut [Objec
     let nodes: BTreeSet<String> =
         homes.map(|home| &home.node_id).chain(standbys).filter(|id| !id.is_empty()).cloned().collect();
     let ask = |node: String| async move {
-        let sizes = read_sizes(client, &node).await.unwrap_or_default();
-        (node, sizes)
+        let details = read_details(client, &node).await.unwrap_or_default();
+        (node, details)
     };
     let answers = stream::iter(nodes).map(ask).buffer_unordered(PARALLEL_REQUESTS);
-    let sizes: BTreeMap<String, NodeDetails> =
+    let details_by_node: BTreeMap<String, NodeDetails> =
         answers.take_until(tokio::time::sleep(TIMEOUT)).collect().await;
     for volume in volumes {
-        volume.size =
-            volume.homes.iter().map(|home| sizes.get(&home.node_id)?.volumes.get(&volume.name)).sum();
+        // The sum of `Option`s is `None` if any home has not reported its size.
+        volume.size = volume
+            .homes
+            .iter()
+            .map(|home| details_by_node.get(&home.node_id)?.volumes.get(&volume.name))
+            .sum();
         if let Some(standby) = &mut volume.standby {
-            standby.age =
-                sizes.get(&standby.node_id).and_then(|node| node.standby_ages.get(&volume.name).copied());
+            standby.age = details_by_node
+                .get(&standby.node_id)
+                .and_then(|node| node.standby_ages.get(&volume.name).copied());
         }
     }
 }
 
-async fn read_sizes(client: &Client, node: &str) -> Result<NodeDetails> {
+async fn read_details(client: &Client, node: &str) -> Result<NodeDetails> {
     let what = What::DescribeNode(DescribeNode { known_volume_sizes: true, ..DescribeNode::default() });
     let mut session = open_session(client, Interaction { target: node.to_owned(), what: Some(what) }).await?;
     while let Some(frame) = session.next_frame().await? {

@@ -19,9 +19,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct LogSource<'a> {
     client: &'a Client,
     request: LogsRequest,
+    /// `None` until `next` opens the stream, and after it has broken.
     stream: Option<Streaming<LogEntry>>,
-    /// Time of the last returned line of each task, by the task's id. Controllers of older versions do not
-    /// send the id, so their lines count for the name of the task, which the tasks of a slot share.
+    /// Time of the last returned line of each task, in nanoseconds, by the task's id. Controllers of older
+    /// versions do not send the id, so the key is then the task's name, which all tasks of a slot share.
     last_returned: BTreeMap<String, u64>,
     /// Value of `last_returned` when the current stream started. A restarted stream repeats lines up to these
     /// times, which are skipped.
@@ -104,6 +105,7 @@ impl<'a> LogSource<'a> {
         }
     }
 
+    /// Drops a broken stream and waits, so that `next` opens a new one, preferably at another controller.
     async fn prepare_restart(&mut self) {
         self.stream = None;
         self.client.deprioritize_current().await;
@@ -113,16 +115,17 @@ impl<'a> LogSource<'a> {
     /// Returns the request for the lines that were not returned yet.
     fn create_request(&self) -> LogsRequest {
         let mut request = self.request.clone();
-        let Some(first) = self.last_returned.values().min() else { return request };
+        let Some(oldest_nanos) = self.last_returned.values().min() else { return request };
         request.continuation = Some(LogsContinuation {
             last_received: self.last_returned.clone(),
             tail: request.tail,
             since: request.since,
         });
-        // Controllers of older versions have one start for all tasks. It is the oldest of the last returned
-        // lines, whose time is in nanoseconds, while `since` is in milliseconds.
+        // Controllers of older versions ignore `continuation`, and have one start time for all tasks. So
+        // `since` is set to the oldest of the last returned lines, in milliseconds. `next` skips the lines
+        // that this repeats.
         request.tail = None;
-        request.since = request.since.max(first / 1_000_000);
+        request.since = request.since.max(oldest_nanos / 1_000_000);
         request
     }
 }

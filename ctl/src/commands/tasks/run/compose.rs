@@ -79,11 +79,11 @@ pub(super) fn create_service(args: &Run) -> Result<ServiceSpec> {
     // and bridge by their names.
     let networks = args.network.iter().map(|name| (name.clone(), json!({ "external": true })));
     let networks: serde_json::Map<String, Value> = networks.collect();
-    let (secrets, used_secrets) = parse_files("secret", &args.secret)?;
+    let StoredFiles { declared: secrets, used: used_secrets } = parse_files("secret", &args.secret)?;
     if !used_secrets.is_empty() {
         service["secrets"] = json!(used_secrets);
     }
-    let (configs, used_configs) = parse_files("config", &args.config)?;
+    let StoredFiles { declared: configs, used: used_configs } = parse_files("config", &args.config)?;
     if !used_configs.is_empty() {
         service["configs"] = json!(used_configs);
     }
@@ -144,9 +144,16 @@ fn parse_mount(text: &str) -> Result<Value> {
     Ok(mount)
 }
 
-/// Converts `--secret` or `--config` to the declarations of existing files, and to the entries of the service
-/// that uses them.
-fn parse_files(option: &str, texts: &[String]) -> Result<(serde_json::Map<String, Value>, Vec<Value>)> {
+/// Secrets or configs of the cluster, in the syntax of a Compose file.
+struct StoredFiles {
+    /// Top-level section, which declares them as external.
+    declared: serde_json::Map<String, Value>,
+    /// Entries of the service that mounts them.
+    used: Vec<Value>,
+}
+
+/// Converts the values of `--secret` or `--config`, such as `NAME` or `source=NAME,target=PATH,mode=400`.
+fn parse_files(option: &str, texts: &[String]) -> Result<StoredFiles> {
     let mut declared = serde_json::Map::new();
     let mut used = Vec::new();
     for text in texts {
@@ -173,7 +180,7 @@ fn parse_files(option: &str, texts: &[String]) -> Result<(serde_json::Map<String
         declared.insert(name.to_owned(), json!({ "external": true, "name": name }));
         used.push(file);
     }
-    Ok((declared, used))
+    Ok(StoredFiles { declared, used })
 }
 
 /// Converts `--ulimit NAME=SOFT[:HARD]` to the syntax of a Compose file.

@@ -60,8 +60,10 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
     };
     let since = parse_time(&args.since)?;
     let until = parse_time(&args.until)?;
+    // 0 points means as many as possible.
     let request = UsageRequest { kind: kind.into(), names: args.targets.clone(), since, until, points: 0 };
     let mut history = read_usage(client, &request).await?;
+    // A single object gets a row for each step, so ask again with fewer, longer steps.
     if args.output == Format::Table && history.series.len() == 1 {
         history = read_usage(client, &UsageRequest { points: MAX_ROWS, ..request }).await?;
     }
@@ -99,6 +101,7 @@ async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHist
     client.call_service(read).await
 }
 
+/// Returns a row for each step of each series.
 fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
     let has_events = kind != Kind::Route;
@@ -112,12 +115,13 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
         for point in &series.points {
             let mut row = vec![series.name.clone(), time::format_timestamp(point.at)];
             row.extend(columns.iter().map(|(_, format)| format(point)));
-            // Marks do not name their node, so they are only clear for a single one.
-            let is_own = |mark: &&UsageMark| {
+            // A mark names its service, but not its node. So a node only gets marks if it is the only series.
+            let belongs_to_row = |mark: &&UsageMark| {
                 (point.at..point.at + history.step).contains(&mark.at)
                     && (mark.service == series.name || history.series.len() == 1)
             };
-            let mut events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
+            let mut events =
+                Vec::from_iter(history.marks.iter().filter(belongs_to_row).map(UsageMark::describe));
             events.dedup();
             if has_events {
                 row.push(events.join(", "));
@@ -131,13 +135,13 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
 /// Returns a row for each series: its means and highest values, or for a route its sums.
 fn render_summary(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
-    let further: &[&str] = match kind {
+    let extra_headers: &[&str] = match kind {
         Kind::Route => &[],
         Kind::Node => &["MAX CPU", "MAX MEMORY"],
         _ => &["MAX CPU", "MAX MEMORY", "RESTARTS"],
     };
     let headers = ["NAME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
-    let headers = Vec::from_iter(headers.chain(further.iter().copied()));
+    let headers = Vec::from_iter(headers.chain(extra_headers.iter().copied()));
     let mut rows = Vec::new();
     for series in &history.series {
         let (mean, highest) = summarize(series);
@@ -148,14 +152,16 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
         row.extend(columns.iter().map(|(_, format)| format(&mean)));
         let (_, format_cpu) = CPU;
         let (_, format_memory) = MEMORY;
-        let further_cells = [format_cpu(&highest), format_memory(&highest), restarts.to_string()];
-        row.extend(further_cells.into_iter().take(further.len()));
+        let extra_cells = [format_cpu(&highest), format_memory(&highest), restarts.to_string()];
+        // Nodes and routes have only the first of these columns, or none.
+        row.extend(extra_cells.into_iter().take(extra_headers.len()));
         rows.push(row);
     }
     fit_table(headers, rows).render()
 }
 
-/// Returns the means of a series with the sums of its requests, and its highest CPU and memory.
+/// Returns two points. The first has the means of a series, except for the counters of requests, which are
+/// sums. The second has its highest CPU and memory usage.
 fn summarize(series: &UsageSeries) -> (UsagePoint, UsagePoint) {
     let mut sum = UsagePoint::default();
     let mut highest = UsagePoint::default();
