@@ -36,8 +36,8 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     }
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    // Another user may have written the project. This removes what could run code on this machine: Git
-    // settings and dangerous variables.
+    // Another user may have written the project. This keeps its Git settings and its variables from running
+    // code on this machine.
     let warnings = project.prepare_download(&environment.collect());
     project.save(directory).map_err(Failure::of_file("write", directory))?;
     for warning in warnings {
