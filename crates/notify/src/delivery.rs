@@ -47,7 +47,7 @@ pub struct DeliveryState {
 /// Recipients that have accepted the message that is being retried.
 #[derive(Default)]
 pub(crate) struct AcceptedBy {
-    /// Number of that message.
+    /// Number of that message. `recipients` says nothing about a message with another number.
     message: u64,
     recipients: BTreeSet<String>,
 }
@@ -66,6 +66,10 @@ impl AcceptedBy {
 
     /// Decides from the failures of the last attempt whether a message is done (`Ok`) or must be retried
     /// (`Err`).
+    ///
+    /// It is done if no recipient has failed. It is also done if some recipients have accepted it and all
+    /// others refuse it, because a deleted chat must not block later messages for the others. That exception
+    /// does not apply to a test message, whose sender wants to learn of every failure.
     pub(crate) fn conclude(
         &mut self,
         message: &Message,
@@ -73,12 +77,12 @@ impl AcceptedBy {
     ) -> Result<Delivered, Failure> {
         let was_accepted_by_any = self.message == message.number && !self.recipients.is_empty();
         // The most recoverable failure decides, so the message is retried if any recipient may still accept
-        // it.
-        let failure =
+        // it. `FailureKind::Temporary` sorts first, and within a kind, a failure with `retry_after` sorts
+        // first.
+        let deciding_failure =
             failures.into_iter().min_by_key(|failure| (failure.kind, failure.retry_after.is_none()));
-        let delivered = match failure {
+        let delivered = match deciding_failure {
             None => Delivered::Completely,
-            // A chat that was deleted must not block all later messages for the other recipients.
             Some(failure)
                 if failure.kind != FailureKind::Temporary
                     && was_accepted_by_any
@@ -103,11 +107,11 @@ pub(crate) fn name_recipient(failure: Failure, noun: &str, index: usize, count: 
 }
 
 impl Hook {
-    /// Sends a message to the recipients that lack it. `cluster` is the id of the cluster.
+    /// Sends a message to the recipients that have not accepted it yet. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. Except in a test, recipients that refuse it do not count if
-    /// another recipient has it.
+    /// When the message has to be sent again. A recipient's refusal is no error if another recipient has
+    /// accepted the message, unless it is a test message.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,
@@ -132,6 +136,7 @@ impl Hook {
         state.accepted.conclude(message, failures)
     }
 
+    /// Sends one request, and repeats it once if the response shows how to correct its body.
     async fn send(&self, client: &impl HttpClient, request: Request, now: Timestamp) -> Result<(), Failure> {
         let mut response = client.send(request.clone()).await?;
         if let Some(body) = self.correct_body(&request.body, &response) {
@@ -151,6 +156,7 @@ impl Hook {
                 let new_chat_id = answer["parameters"]["migrate_to_chat_id"].as_i64()?;
                 fields.insert("chat_id".to_owned(), new_chat_id.into()).is_some()
             }
+            // The message is sent again without the mail, so that at least the push notification arrives.
             Format::Ntfy if answer["code"] == NTFY_MAIL_LIMIT => fields.remove("email").is_some(),
             _ => false,
         };

@@ -1,9 +1,12 @@
 //! Creates the notifications about deployments and about available image updates.
 //!
-//! For each target (a notification channel), the replicated `NotifyTarget::deployed` stores up to which time
-//! each stack, and the images of each service, were reported. A stack that was updated later is reported when
-//! all its rollouts have ended, in a single message however many services have changed. The functions return
-//! a `TargetUpdate` with the message and the new times, where `None` deletes an entry.
+//! For each target (a notification channel), the replicated map `NotifyTarget::deployed` stores the time of
+//! the last change that was reported: one entry for each stack, and one for the new images of each service. A
+//! stack that was updated after that time is reported when all its rollouts have ended, in a single message
+//! however many services have changed.
+//!
+//! The functions return a `TargetUpdate`, which contains the message and the changes to that map. A change
+//! with the time `None` deletes its entry.
 
 use std::time::Duration;
 
@@ -20,9 +23,9 @@ use wharf_cluster::{
 };
 use wharf_proto::display::strip_digest;
 
-/// Time for which the tasks of a new service have to run.
+/// Time for which the tasks of a new service must run before the service is reported as created.
 const STABLE_TIME: Duration = Duration::from_secs(3);
-/// Time after which a new service that does not run is reported as such.
+/// Time after which a new service whose tasks still do not run is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Largest number of new images in a message. The others follow in later ones.
 const MAX_IMAGES: usize = 8;
@@ -32,16 +35,25 @@ enum Outcome {
     /// The service has no new template.
     Unchanged,
     InProgress,
+    /// Success, with the end of a sentence about the service, such as "was updated".
     Done(&'static str),
+    /// Failure, with the end of a sentence about the service.
     Failed(String),
 }
 
-/// Returns the update for the first stack that was removed, or whose deployment has ended. `selects` returns
-/// whether the target receives messages about a stack.
+/// Description of a deployment that has ended.
+struct Summary {
+    /// Lines of the message.
+    lines: Vec<String>,
+    has_failed: bool,
+}
+
+/// Returns the update for the first stack that was removed, or else for the first stack whose deployment has
+/// ended. `is_subscribed_to` returns whether the target receives messages about a stack.
 pub(crate) fn decide(
     state: &State,
     target: &NotifyTarget,
-    selects: &dyn Fn(&str) -> bool,
+    is_subscribed_to: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
     let removed = target.deployed.keys().find_map(|subject| match subject {
@@ -50,7 +62,7 @@ pub(crate) fn decide(
     });
     if let Some(name) = removed {
         let message =
-            selects(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
+            is_subscribed_to(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
         return Some(TargetUpdate {
             deployed: vec![(ChangeSubject::Stack(name.clone()), None)],
             message,
@@ -60,7 +72,8 @@ pub(crate) fn decide(
     state.stacks().find_map(|stack| {
         let reported =
             target.deployed.get(&ChangeSubject::Stack(stack.name.clone())).copied().unwrap_or_default();
-        let is_due = stack.updated > reported && stack.name != RUN_STACK && selects(&stack.name);
+        // `RUN_STACK` holds the containers of `wharf run` and `docker run`, which are no deployments.
+        let is_due = stack.updated > reported && stack.name != RUN_STACK && is_subscribed_to(&stack.name);
         if is_due { describe_stack(state, stack, reported, now) } else { None }
     })
 }
@@ -70,25 +83,32 @@ pub(crate) fn decide(
 pub(crate) fn report_images(
     state: &State,
     target: &NotifyTarget,
-    selects: &dyn Fn(&str) -> bool,
+    is_subscribed_to: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
-    let is_gone = |subject: &&ChangeSubject| match subject {
+    let is_removed_service = |subject: &&ChangeSubject| match subject {
         ChangeSubject::Images(name) => state.service_named(name).is_none(),
         ChangeSubject::Stack(_) => false,
     };
     let mut deployed: Vec<_> =
-        target.deployed.keys().filter(is_gone).map(|subject| (subject.clone(), None)).collect();
+        target.deployed.keys().filter(is_removed_service).map(|subject| (subject.clone(), None)).collect();
+    // Pairs of a service's name and the command that installs its new image.
     let mut images = Vec::new();
     for service in state.services().filter(|service| !service.image_history.candidates.is_empty()) {
-        let Some(found) = assess(state, service, now).filter(|found| found.stage == Stage::Available) else {
+        // `assess` returns the progress of the service's image update. At the stage `Available`, there is a
+        // new image that the cluster only reports.
+        let Some(available) = assess(state, service, now).filter(|update| update.stage == Stage::Available)
+        else {
             continue;
         };
         let subject = ChangeSubject::Images(service.name.clone());
-        let is_new = target.deployed.get(&subject).is_none_or(|reported| found.since > *reported);
-        if is_new && images.len() < MAX_IMAGES && selects(find_service_owner(&service.name, &service.spec)) {
-            deployed.push((subject, Some(found.since)));
-            images.push((service.name.to_string(), found.remedy));
+        let is_unreported = target.deployed.get(&subject).is_none_or(|reported| available.since > *reported);
+        if is_unreported
+            && images.len() < MAX_IMAGES
+            && is_subscribed_to(find_service_owner(&service.name, &service.spec))
+        {
+            deployed.push((subject, Some(available.since)));
+            images.push((service.name.to_string(), available.remedy));
         }
     }
     (!deployed.is_empty()).then(|| TargetUpdate {
@@ -101,9 +121,13 @@ pub(crate) fn report_images(
 /// Describes what has happened in a stack after the time `reported`. Returns `None` while its deployment is
 /// in progress.
 fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timestamp) -> Option<TargetUpdate> {
-    let (mut lines, mut has_failed) = describe_services(state, stack, reported, now)?;
-    if let Some(Deployment { commit, state: result, message, .. }) = find_commit(state, stack, reported) {
-        // Further lines can quote files, which not all readers may see.
+    let Summary { mut lines, mut has_failed } = describe_services(state, stack, reported, now)?;
+    // If the stack is deployed from Git, the result of the whole commit overrides the results of the
+    // services.
+    if let Some(Deployment { commit, state: result, message, .. }) =
+        find_git_deployment(state, stack, reported)
+    {
+        // Only the first line is used, because further lines can quote files that not all readers may see.
         let reason = message.lines().next().unwrap_or_default();
         match result {
             DeploymentState::Deploying => return None,
@@ -132,25 +156,21 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
     })
 }
 
-/// Returns the last deployment that a Git source has applied to a stack after the time `reported`.
-fn find_commit<'a>(state: &'a State, stack: &Stack, reported: Timestamp) -> Option<&'a Deployment> {
+/// Returns the last deployment of a Git commit that has changed a stack after the time `reported`. A source
+/// is a Git repository that the cluster follows.
+fn find_git_deployment<'a>(state: &'a State, stack: &Stack, reported: Timestamp) -> Option<&'a Deployment> {
     let source_stack = state.find_source_of(&stack.name)?.stacks.get(stack.name.as_str())?;
     source_stack
         .deployments
         .iter()
         .rev()
-        .find(|deployment| deployment.applied > Some(reported))
+        .find(|deployment| deployment.applied.is_some_and(|applied| applied > reported))
         .map(|found| &**found)
 }
 
-/// Returns a line for each changed service, and whether any service has failed. Returns `None` while any
-/// rollout is in progress.
-fn describe_services(
-    state: &State,
-    stack: &Stack,
-    reported: Timestamp,
-    now: Timestamp,
-) -> Option<(Vec<String>, bool)> {
+/// Describes each changed service in a line, the failed services first. Returns `None` while the change of
+/// any service is in progress.
+fn describe_services(state: &State, stack: &Stack, reported: Timestamp, now: Timestamp) -> Option<Summary> {
     let mut lines = Vec::new();
     let mut has_failed = false;
     for service in state.services_of(&stack.name) {
@@ -166,7 +186,7 @@ fn describe_services(
             }
         }
     }
-    Some((lines, has_failed))
+    Some(Summary { lines, has_failed })
 }
 
 /// Returns what has happened to a service after the time `reported`.
@@ -174,7 +194,8 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
     if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.started > reported) {
         let fail = |text: &str| Outcome::Failed(format!("{text}: {}", rollout.message));
         return match rollout.state {
-            // A job with a schedule uses its new template when it is due.
+            // A job that runs on a schedule or on request uses its new template only in its next run, so
+            // there is no result to wait for.
             _ if service.spec.has_runs() => Outcome::Done("was updated"),
             RolloutState::Updating | RolloutState::RollingBack => Outcome::InProgress,
             RolloutState::Completed => Outcome::Done("was updated"),
@@ -193,14 +214,24 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
     find_outcome_of_creation(state, service, now)
 }
 
-/// Decides whether a new service has started. It has no rollout, so its tasks are examined.
+/// Decides whether a new service has started. It has no rollout, so its tasks are examined. The first
+/// matching case applies:
+///
+/// 1. The service is younger than [`STABLE_TIME`]: in progress.
+/// 2. It is a job, or all its current tasks have been running or complete for that time: done.
+/// 3. Its failed tasks are no longer replaced, or [`START_TIMEOUT`] has passed: failed.
+/// 4. Otherwise: in progress.
 fn find_outcome_of_creation(state: &State, service: &Service, now: Timestamp) -> Outcome {
     let is_stable = |since| now.duration_since(since) >= STABLE_TIME;
-    let (current_tasks, former_tasks): (Vec<_>, Vec<_>) =
-        state.tasks_of(service.id).partition(|task| task.desired <= DesiredState::Running && !task.lost);
+    // Former tasks were told to stop, or were lost together with their node.
+    let (current_tasks, former_tasks): (Vec<_>, Vec<_>) = state
+        .tasks_of(service.id)
+        .partition(|task| matches!(task.desired, DesiredState::Ready | DesiredState::Running) && !task.lost);
     let are_running = current_tasks.iter().all(|task| {
         matches!(task.status.state, TaskState::Running | TaskState::Complete) && is_stable(task.status.since)
     });
+    // Without current tasks, `are_running` is true. That is right for a service with zero replicas, but not
+    // if the restart policy has given up.
     let is_given_up = current_tasks.is_empty()
         && former_tasks
             .iter()

@@ -2,8 +2,10 @@
 //! `ntfy://HOST/TOPIC`. The formats are those of the Go library shoutrrr.
 //!
 //! The scheme selects the service. Each `parse_*` function turns the rest of the URL into the address, the
-//! headers and the body fields of that service's HTTP API. No error quotes the URL, because it contains
-//! secrets.
+//! headers and the body fields of that service's HTTP API. It removes the query options that it knows with
+//! `Options::take`, and `Options::finish` rejects the rest, except for the listed options, which are ignored.
+//!
+//! No error quotes the URL, because it contains secrets.
 
 use std::ops::RangeInclusive;
 
@@ -28,12 +30,14 @@ const MAX_CHATS: usize = 10;
 /// Query parameters of a webhook URL that Wharf interprets. Other parameters are forwarded to the server.
 const WEBHOOK_OPTIONS: [&str; 8] =
     ["contenttype", "disabletls", "messagekey", "method", "signingkey", "template", "title", "titlekey"];
-/// Headers that would change where a request goes or where it ends.
+/// Headers that a webhook's URL must not set, because they change the destination or the framing of a
+/// request.
 const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "host", "transfer-encoding", "upgrade"];
 
-/// Content of a target's URL.
+/// Parsed URL of a target.
 pub struct Endpoint {
-    /// Text before each title, with which people tell their clusters apart.
+    /// Text from the option `title` that is put before the title of each message, so that users can tell
+    /// their clusters apart.
     prefix: String,
     /// Protocol and settings for sending to the target.
     pub transport: Transport,
@@ -121,14 +125,14 @@ impl Endpoint {
         }
     }
 
-    /// Returns the lowest feature level at which controllers can parse this URL. An older leader could not
-    /// deliver its messages.
+    /// Returns the lowest feature level at which controllers can parse this URL. At a lower level, the
+    /// cluster could elect a leader that cannot deliver the target's messages.
     #[must_use]
     pub fn find_level(&self) -> Level {
         match &self.transport {
             Transport::Http(hook) => match hook.format {
                 Format::Gotify | Format::Pushover | Format::Mattermost => Level::SEVENTH,
-                // The query has the option `actions`.
+                // `parse_ntfy` adds a query only for the option `actions`, which is newer than the others.
                 Format::Ntfy if hook.url.query().is_some() => Level::SEVENTH,
                 _ => Level::SIXTH,
             },
@@ -148,7 +152,7 @@ impl Endpoint {
         (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
     }
 
-    /// Returns a message with the text that the URL puts before each title.
+    /// Returns a copy of a message whose title begins with the target's prefix, if it has one.
     #[must_use]
     pub fn add_prefix(&self, message: &Message) -> Message {
         match self.prefix.as_str() {
@@ -174,11 +178,17 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
+/// Parses a Slack URL, which has one of three forms:
+///
+/// | URL | token | sent to |
+/// |---|---|---|
+/// | `slack://[BOT_NAME@]A/B/C` | `A/B/C` | an incoming webhook |
+/// | `slack://hook:A-B-C@webhook` | `hook-A-B-C` | an incoming webhook |
+/// | `slack://xoxb:A-B-C@CHANNEL` | `xoxb-A-B-C` | the Web API |
 fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
     const FORMS: &str = "write slack://hook:A-B-C@webhook, slack://A/B/C or slack://xoxb:A-B-C@CHANNEL";
     let (user, password) = read_login(url);
     let host = url.host_str().unwrap_or_default();
-    // In `slack://[BOT_NAME@]A/B/C`, the token consists of the host and the path.
     let is_token_in_path = url.path().len() > 1;
     let token = if is_token_in_path {
         format!("{host}{}", url.path().trim_end_matches('/'))
@@ -189,8 +199,8 @@ fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
     };
     let parts: Vec<&str> = token.trim_start_matches("hook-").split(['-', '/', ',']).collect();
     ensure!(parts.len() >= 3 && parts.iter().all(|part| is_word(part)), "{FORMS}");
-    // Tokens of Slack's Web API begin with `xox`. Other tokens identify an incoming webhook.
-    let mut hook = if token.starts_with("xox") {
+    let is_web_api_token = token.starts_with("xox");
+    let mut hook = if is_web_api_token {
         ensure!(!is_token_in_path && is_word(host) && host != "webhook", "{FORMS}");
         let mut hook = Hook::new(Format::Slack, Url::parse("https://slack.com/api/chat.postMessage")?);
         hook.add_header("authorization", &format!("Bearer {}", parts.join("-")))?;
@@ -240,8 +250,8 @@ fn parse_discord(url: &Url, mut options: Options) -> Result<Hook> {
     let token = read_login(url).0;
     let id = url.host_str().unwrap_or_default();
     ensure!(is_word(&token) && is_word(id) && url.path().len() <= 1, "write discord://TOKEN@ID");
-    // Without `wait`, Discord does not tell whether it has stored the message. Without a version,
-    // `Retry-After` may be in milliseconds.
+    // `wait=true` makes Discord report whether it has stored the message. The API version is named because
+    // `Retry-After` may otherwise be in milliseconds.
     let mut address = Url::parse(&format!("https://discord.com/api/v10/webhooks/{id}/{token}?wait=true"))?;
     if let Some(thread) = options.take(&["thread_id"]) {
         address.query_pairs_mut().append_pair("thread_id", &thread);
@@ -288,14 +298,14 @@ fn parse_ntfy(url: &Url, mut options: Options) -> Result<Hook> {
         is_word(topic) && topic.len() <= 64,
         "write ntfy://HOST/TOPIC; a topic has letters, digits, - and _"
     );
-    let is_plain = options.take_flag(&["disabletls"], false)?;
+    let uses_http = options.take_flag(&["disabletls"], false)?;
     let scheme = options.take(&["scheme"]).unwrap_or_else(|| "https".to_owned()).to_lowercase();
     ensure!(matches!(scheme.as_str(), "https" | "http"), "the option scheme must be https or http");
     let server = Some(&url[Position::BeforeHost..Position::AfterPort]).filter(|server| !server.is_empty());
-    let scheme = if is_plain { "http" } else { scheme.as_str() };
-    // ntfy reads JSON only at its root.
+    let scheme = if uses_http { "http" } else { scheme.as_str() };
+    // ntfy accepts JSON only at its root URL, so the topic moves from the path into the body.
     let mut address = Url::parse(&format!("{scheme}://{}{directory}/", server.unwrap_or("ntfy.sh")))?;
-    // In JSON, ntfy does not accept the short form of actions.
+    // The actions are sent in the query, because ntfy does not accept their short form in JSON.
     if let Some(actions) = options.take(&["actions"]) {
         address.query_pairs_mut().append_pair("actions", &actions);
     }
@@ -336,10 +346,11 @@ fn parse_priority(text: &str) -> Result<u8> {
 fn parse_gotify(url: &Url, mut options: Options) -> Result<Hook> {
     const FORM: &str = "write gotify://HOST/TOKEN, with the token of an application";
     let (directory, token) = url.path().trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+    // Gotify's tokens can also contain dots.
     ensure!(is_word(&token.replace('.', "-")), "{FORM}");
     let address = locate_server(url, &mut options, &format!("{directory}/message"), FORM)?;
     let mut hook = Hook::new(Format::Gotify, address);
-    // In the query, the token would reach the logs of proxies.
+    // The token is sent in a header, because a query would appear in the logs of proxies.
     hook.add_header("x-gotify-key", token)?;
     hook.add_field("priority", take_priority(&mut options, -2..=10)?);
     options.finish(&["useheader"])?;
@@ -355,7 +366,7 @@ fn parse_pushover(url: &Url, mut options: Options) -> Result<Hook> {
     hook.add_field("token", Some(token));
     hook.add_field("user", Some(user));
     hook.add_field("device", Some(options.take_list(&["devices"]).join(",")).filter(|list| !list.is_empty()));
-    // The priority 2 would need settings for its repetitions.
+    // Pushover's priority 2 is not allowed, because it repeats the alert and needs further settings for that.
     hook.add_field("priority", take_priority(&mut options, -2..=1)?);
     options.finish(&[])?;
     Ok(hook)
@@ -375,8 +386,8 @@ fn take_priority(options: &mut Options, allowed: RangeInclusive<i8>) -> Result<O
 
 fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     ensure!(url.host_str().is_some_and(|host| !host.is_empty()), "write generic://HOST/PATH");
-    let is_plain = options.take_flag(&["disabletls"], false)? || url.scheme() == "generic+http";
-    let scheme = if is_plain { "http" } else { "https" };
+    let uses_http = options.take_flag(&["disabletls"], false)? || url.scheme() == "generic+http";
+    let scheme = if uses_http { "http" } else { "https" };
     let address = Url::parse(&format!("{scheme}://{}", &url[Position::BeforeUsername..Position::AfterPath]))?;
     let method = options.take(&["method"]).unwrap_or_else(|| "POST".to_owned()).to_uppercase();
     ensure!(
@@ -391,6 +402,8 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     let content_type = options.take(&["contenttype"]).unwrap_or_else(|| "application/json".to_owned());
     let title_key = options.take(&["titlekey"]);
     let message_key = options.take(&["messagekey"]);
+    // A receiver for which the user has named only the message field probably shows no other field, so the
+    // title is repeated in the message.
     let repeats_title = template.is_some() && title_key.is_none() && message_key.is_some();
     let body =
         if content_type.contains("json") { WebhookBody::Json { repeats_title } } else { WebhookBody::Text };
@@ -449,9 +462,10 @@ fn normalize_header(name: &str) -> String {
     normal
 }
 
-/// Reads a key as the libraries of Standard Webhooks write it, or as plain text.
+/// Reads a signing key, either as `whsec_BASE64` (the form of the Standard Webhooks specification) or as
+/// plain text.
 fn parse_signing_key(text: &str) -> Result<Vec<u8>> {
-    // A query turns + into a space.
+    // Decoding the query has turned each + into a space, so this restores it.
     let text = text.replace(' ', "+");
     let key = match text.strip_prefix("whsec_") {
         Some(encoded) => {

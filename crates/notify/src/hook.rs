@@ -16,19 +16,19 @@ use wharf_cluster::{
     model::{Message, MessageKind},
 };
 
-/// Largest number of characters in a block of code. With the characters around them, they fit into a message
-/// of Discord.
+/// Largest number of characters in a Markdown code block. Including its fences, the block then fits into a
+/// Discord message.
 const CODE_BLOCK_CHARS: usize = 4080;
 /// Largest numbers of characters in the text and the title of a message in Pushover.
 const PUSHOVER_CHARS: usize = 1024;
 const PUSHOVER_TITLE_CHARS: usize = 250;
 
-/// Target that uses HTTP.
+/// Notification target (channel) that is reached over HTTP.
 pub struct Hook {
     pub(crate) format: Format,
     pub(crate) url: Url,
     headers: Vec<(String, String)>,
-    /// Fields of the body that the URL has set.
+    /// Body fields that come from the target's URL. They override the generated fields of the same name.
     fields: Map<String, Value>,
 }
 
@@ -36,7 +36,7 @@ pub struct Hook {
 pub(crate) enum Format {
     Slack,
     Discord,
-    /// Each chat can have the number of a thread.
+    /// Each chat is a pair of its id and an optional thread number.
     Telegram {
         chats: Vec<(String, Option<u64>)>,
     },
@@ -50,10 +50,13 @@ pub(crate) enum Format {
     Call,
 }
 
+/// Settings of a generic webhook.
 pub(crate) struct Webhook {
     pub(crate) method: String,
     pub(crate) body: WebhookBody,
+    /// Name of the JSON field for the title.
     pub(crate) title_key: String,
+    /// Name of the JSON field for the text.
     pub(crate) message_key: String,
     pub(crate) signing_key: Option<Vec<u8>>,
 }
@@ -75,7 +78,7 @@ pub struct Request {
     pub method: String,
     /// URL.
     pub url: Url,
-    /// Names in small letters, and values.
+    /// Lowercase names, and their values.
     pub headers: Vec<(String, String)>,
     /// Body.
     pub body: String,
@@ -88,7 +91,7 @@ impl Hook {
         Hook { format, url, headers, fields: Map::new() }
     }
 
-    /// Sets a header, whose name has small letters.
+    /// Sets a header, replacing any previous value. `name` must be lowercase.
     pub(crate) fn add_header(&mut self, name: &str, value: &str) -> Result<()> {
         let is_name =
             !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
@@ -108,7 +111,8 @@ impl Hook {
         }
     }
 
-    /// Returns the requests that deliver a message. `cluster` is the id of the cluster.
+    /// Returns the requests that deliver a message: one for each Telegram chat, and a single request for
+    /// other services. `cluster` is the id of the cluster.
     #[must_use]
     pub fn create_requests(&self, message: &Message, cluster: &str, now: Timestamp) -> Vec<Request> {
         let Message { title, text, kind, .. } = message;
@@ -121,7 +125,7 @@ impl Hook {
             })],
             Format::Discord => vec![write_for_discord(message)],
             Format::Telegram { chats } => {
-                // In `pre`, Telegram recognises no names and no links.
+                // The text is wrapped in `pre`, where Telegram recognises no mentions and no links.
                 let text = format!("<b>{}</b>\n<pre>{}</pre>", escape_markup(title), escape_markup(text));
                 let write = |(chat, thread): &(String, Option<u64>)| {
                     let mut body = json!({"chat_id": chat, "text": text, "parse_mode": "HTML", "disable_web_page_preview": true});
@@ -143,7 +147,7 @@ impl Hook {
                 vec![json!({"title": title, "message": text, "priority": priority, "tags": [tag]})]
             }
             Format::Gotify => {
-                // Its app makes a sound from 4 on, and shows a banner from 8 on.
+                // Gotify's app makes a sound from priority 4 on, and shows a banner from priority 8 on.
                 let priority = match kind {
                     MessageKind::Critical => 8,
                     MessageKind::Warning | MessageKind::Resolved | MessageKind::Test => 5,
@@ -279,6 +283,7 @@ fn write_for_mattermost(message: &Message) -> Value {
 fn write_for_pushover(message: &Message) -> Value {
     let title: String = message.title.chars().take(PUSHOVER_TITLE_CHARS).collect();
     let mut text = message.text.clone();
+    // Two characters are reserved for the line break and the ellipsis.
     if let Some((end, _)) = text.char_indices().nth(PUSHOVER_CHARS - 2) {
         // The text is cut at the end of a line, because a truncated shell command could do something else.
         text.truncate(text[..end].rfind('\n').unwrap_or(end));

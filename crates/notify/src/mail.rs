@@ -14,12 +14,12 @@ use wharf_cluster::model::Message;
 const MAX_RECIPIENTS: usize = 50;
 /// Port at which servers expect TLS from the first byte.
 const TLS_PORT: u16 = 465;
-/// Largest number of bytes in one encoded word of a header. It keeps lines below 77 characters.
+/// Largest number of bytes in one "encoded word" (RFC 2047) of a header. It keeps lines below 77 characters.
 const WORD_BYTES: usize = 39;
 /// Largest number of characters in a line of the body, before a soft line break.
 const LINE_CHARS: usize = 75;
 
-/// Target for mail.
+/// Settings of a notification target that receives mails.
 pub struct Mail {
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -37,7 +37,7 @@ pub struct Mail {
 pub(crate) enum Encryption {
     /// TLS from the first byte.
     Implicit,
-    /// STARTTLS, or no mail.
+    /// STARTTLS. Sending fails if the server does not offer it.
     Required,
     /// STARTTLS if the server offers it.
     Offered,
@@ -58,22 +58,7 @@ impl Mail {
             "" | "unknown" | "plain" | "login" => Some(read_login(url)).filter(|(user, _)| !user.is_empty()),
             _ => bail!("the option auth must be plain, login or none"),
         };
-        let uses_starttls = options.take_flag(&["usestarttls", "starttls"], true)?;
-        let needs_tls = options.take_flag(&["requirestarttls"], false)? || login.is_some();
-        let encryption = match options.take(&["encryption"]).unwrap_or_default().to_lowercase().as_str() {
-            "implicittls" => Encryption::Implicit,
-            "" | "auto" if port == TLS_PORT => Encryption::Implicit,
-            "explicittls" => Encryption::Required,
-            "" | "auto" | "none" => match (uses_starttls, needs_tls) {
-                (true, true) => Encryption::Required,
-                (true, false) => Encryption::Offered,
-                (false, true) => {
-                    bail!("a password or requirestarttls needs encryption; remove usestarttls=no")
-                }
-                (false, false) => Encryption::None,
-            },
-            _ => bail!("the option encryption must be auto, explicittls, implicittls or none"),
-        };
+        let encryption = take_encryption(&mut options, port, login.is_some())?;
         let client_host = options.take(&["clienthost"]).unwrap_or_else(|| "localhost".to_owned());
         ensure!(
             client_host.bytes().all(|byte| byte.is_ascii_graphic()),
@@ -93,6 +78,7 @@ impl Mail {
         let is_plain_name = self.from_name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ');
         let name = if is_plain_name { self.from_name.clone() } else { encode_words(&self.from_name) };
         let title = &message.title;
+        // `=?` would begin an encoded word, so a title that contains it must be encoded itself.
         let is_plain_title = title.bytes().all(|byte| (b' '..=b'~').contains(&byte)) && !title.contains("=?");
         let domain = self.from.rsplit('@').next().unwrap_or_default();
         let headers = [
@@ -112,8 +98,30 @@ impl Mail {
     }
 }
 
+/// Chooses the encryption from the port and from the options that concern it. With a login, encryption is
+/// mandatory, so that the password is never sent in clear text.
+///
+/// `encryption=none` does not turn STARTTLS off; only `usestarttls=no` does.
+fn take_encryption(options: &mut Options, port: u16, has_login: bool) -> Result<Encryption> {
+    let uses_starttls = options.take_flag(&["usestarttls", "starttls"], true)?;
+    let needs_tls = options.take_flag(&["requirestarttls"], false)? || has_login;
+    Ok(match options.take(&["encryption"]).unwrap_or_default().to_lowercase().as_str() {
+        "implicittls" => Encryption::Implicit,
+        "" | "auto" if port == TLS_PORT => Encryption::Implicit,
+        "explicittls" => Encryption::Required,
+        "" | "auto" | "none" => match (uses_starttls, needs_tls) {
+            (true, true) => Encryption::Required,
+            (true, false) => Encryption::Offered,
+            (false, true) => bail!("a password or requirestarttls needs encryption; remove usestarttls=no"),
+            (false, false) => Encryption::None,
+        },
+        _ => bail!("the option encryption must be auto, explicittls, implicittls or none"),
+    })
+}
+
+/// Accepts only a bare `name@domain`, which is safe to insert into SMTP commands and headers.
 fn parse_address(text: &str) -> Result<String> {
-    // A query turns + into a space.
+    // Decoding the query has turned each + into a space, so this restores it.
     let address = text.trim().replace(' ', "+");
     let is_plain = |part: &str| {
         !part.is_empty()
@@ -127,7 +135,8 @@ fn parse_address(text: &str) -> Result<String> {
     Ok(address)
 }
 
-/// Encodes the text of a header as in RFC 2047. A word contains whole characters.
+/// Encodes the text of a header as in RFC 2047: a sequence of Base64 "words" of the form `=?utf-8?B?...?=`,
+/// one in each line. A UTF-8 character is never split between words.
 fn encode_words(text: &str) -> String {
     let mut words = vec![String::new()];
     for letter in text.chars() {
@@ -148,6 +157,7 @@ fn encode_line(line: &str) -> String {
     let mut encoded = String::new();
     let mut column = 0;
     for byte in line.trim_end().bytes() {
+        // The next byte may need three characters (`=XX`). A line that ends with `=` is continued.
         if column + 3 > LINE_CHARS {
             encoded.push_str("=\r\n");
             column = 0;

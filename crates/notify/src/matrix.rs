@@ -21,13 +21,15 @@ use wharf_cluster::{ids::Timestamp, model::Message};
 /// Largest number of rooms of one target.
 const MAX_ROOMS: usize = 10;
 
-/// Target for Matrix.
+/// Settings of a notification target that posts to Matrix rooms.
 pub struct Matrix {
     pub(crate) server: Url,
-    /// Name of the user; empty if `secret` is an access token and no password.
+    /// Name of the user; empty if `secret` is an access token.
     user: String,
+    /// Password of the user, or an access token.
     secret: String,
-    /// Ids and aliases of rooms. Empty for all rooms of the user.
+    /// Ids (`!ID`) and aliases (`#ALIAS:SERVER`) of rooms. If it is empty, messages go to all rooms of the
+    /// user.
     rooms: Vec<String>,
 }
 
@@ -45,10 +47,12 @@ impl Matrix {
         const FORMS: &str =
             "write matrix://USER:PASSWORD@HOST/?rooms=ROOM or matrix://:TOKEN@HOST/?rooms=ROOM";
         let (user, secret) = read_login(url);
-        let is_usable = !user.is_empty() || secret.bytes().all(|byte| byte.is_ascii_graphic());
-        ensure!(!secret.is_empty() && is_usable && url.path().len() <= 1, "{FORMS}");
-        let complete = |room: String| if room.starts_with(['!', '#']) { room } else { format!("#{room}") };
-        let rooms: Vec<String> = options.take_list(&["rooms", "room"]).into_iter().map(complete).collect();
+        // A password is sent as JSON, but an access token must be valid in a header.
+        let is_secret_valid = !user.is_empty() || secret.bytes().all(|byte| byte.is_ascii_graphic());
+        ensure!(!secret.is_empty() && is_secret_valid && url.path().len() <= 1, "{FORMS}");
+        // Users may omit the `#` of an alias, which they would have to escape in the URL.
+        let add_sigil = |room: String| if room.starts_with(['!', '#']) { room } else { format!("#{room}") };
+        let rooms: Vec<String> = options.take_list(&["rooms", "room"]).into_iter().map(add_sigil).collect();
         ensure!(rooms.len() <= MAX_ROOMS, "it has more than {MAX_ROOMS} rooms");
         ensure!(
             rooms.iter().all(|room| room.starts_with('!') || room.contains(':')),
@@ -59,11 +63,11 @@ impl Matrix {
         Ok(Matrix { server, user, secret, rooms })
     }
 
-    /// Sends a message to the rooms that lack it. `cluster` is the id of the cluster.
+    /// Sends a message to the rooms that have not accepted it yet. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. Except in a test, rooms that refuse it do not count if another
-    /// one has it.
+    /// When the message has to be sent again. A room's refusal is no error if another room has accepted the
+    /// message, unless it is a test message.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,
@@ -114,7 +118,8 @@ struct Api<'a, C> {
 }
 
 impl<C: HttpClient> Api<'_, C> {
-    /// Returns the access token, for which it logs in if the session has none.
+    /// Returns the access token from the URL or from the cache. If there is none, it logs in with the
+    /// password.
     async fn log_in(&mut self) -> Result<String, Failure> {
         let Matrix { user, secret, .. } = self.matrix;
         if user.is_empty() {
@@ -123,7 +128,7 @@ impl<C: HttpClient> Api<'_, C> {
         if let Some(token) = &self.session.access_token {
             return Ok(token.clone());
         }
-        // Without an id, each login would add a device to the account.
+        // Without a fixed `device_id`, each login would add a device to the account.
         let body = json!({
             "type": "m.login.password",
             "identifier": {"type": "m.id.user", "user": user},
@@ -186,13 +191,13 @@ impl<C: HttpClient> Api<'_, C> {
         let id = self.find_room_id(room).await?;
         // The server drops a repetition with the same transaction id.
         let transaction = format!("{}-{}", self.cluster, message.number);
-        // With `m.mentions`, names in the text notify nobody.
         let text = format!("{}\n{}", message.title, message.text);
+        // The empty `m.mentions` keeps user names in the text from notifying these users.
         let body = json!({"msgtype": "m.text", "body": text, "m.mentions": {}});
         let path = ["rooms", id.as_str(), "send", "m.room.message", transaction.as_str()];
         let answer = self.call("PUT", &path, Some(&body)).await;
-        // The next attempt joins again, because the user may have been removed from the room, or the alias
-        // may now refer to another room.
+        // The user may have been removed from the room, or the alias may now refer to another room. So the
+        // cached id is dropped, which makes the next attempt join again.
         if answer.is_err() {
             self.session.room_ids.remove(room);
         }

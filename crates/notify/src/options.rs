@@ -1,5 +1,6 @@
-//! Reads the options in the query of a notification target's URL. Names are case-insensitive, as in shoutrrr.
-//! A parser takes each option that it knows, and [`Options::finish`] rejects the rest.
+//! Reads the options in the query of a notification target's URL. Names are case-insensitive, as in shoutrrr,
+//! the Go library whose URL formats Wharf accepts. A parser takes each option that it knows, and
+//! [`Options::finish`] rejects the rest.
 
 use anyhow::{Result, anyhow, bail, ensure};
 use percent_encoding::percent_decode_str;
@@ -13,7 +14,8 @@ impl Options {
         Options(url.query_pairs().map(|(name, value)| (name.to_lowercase(), value.into_owned())).collect())
     }
 
-    /// Removes an option that has one of these names, and returns its value unless that is empty.
+    /// Removes all options that have one of these names, which are synonyms. Returns the value of the last
+    /// one, unless that value is empty.
     pub(crate) fn take(&mut self, names: &[&str]) -> Option<String> {
         let mut found = self.0.extract_if(.., |(name, _)| names.contains(&name.as_str())).collect::<Vec<_>>();
         found.pop().map(|(_, value)| value).filter(|value| !value.is_empty())

@@ -4,6 +4,10 @@
 //! The replicated state records what each target was told. A [`Reporter`] keeps only timers in memory, so a
 //! new leader sends the same messages a little later.
 //!
+//! A *problem* is an entry of `wharf status`, such as a lost node. It can name another problem as its
+//! *cause*, and is then a *consequence*. A *silence* suppresses alerts for a time. A target that a non-admin
+//! user has added has this user as its *owner*, and is told only what the owner may read.
+//!
 //! # States of a problem, for one target
 //!
 //! ```text
@@ -24,15 +28,16 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Rights},
-    ids::Timestamp,
     model::{NotifyTarget, ReportedProblem, TargetUpdate},
+    selected_ids::Timestamp,
     state::State,
 };
 use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read, may_read_details};
 use wharf_proto::v1::Problem;
 
-/// Time for which an alert waits for further problems, and its longest wait while they keep coming.
+/// An alert is sent when no further problem has appeared for this time, so that one message covers them all.
 const DEBOUNCE: Duration = Duration::from_secs(2);
+/// Longest time for which an alert is held back while further problems keep appearing.
 const MAX_DEBOUNCE: Duration = Duration::from_secs(6);
 /// Time for which a problem must be absent before it is reported as resolved, by how often it has flapped.
 const FLAP_DELAYS: [Duration; 4] = [
@@ -49,8 +54,9 @@ const BURST: u32 = 30;
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the searches for new images, each of which reads all services.
 const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
-/// Largest number of problems of stacks that are remembered for a target, and of problems in one decision.
+/// Number of remembered problems of a target at which further problems of stacks are no longer reported.
 const MAX_REPORTED: usize = 2000;
+/// Largest number of problems in one update of the replicated state.
 const MAX_CHANGES: usize = 500;
 
 /// Facts for a decision.
@@ -62,8 +68,8 @@ pub struct Situation<'a> {
     pub rights: &'a Rights,
     /// All problems, also the problems that the owner may not read.
     pub problems: &'a [Problem],
-    /// Returns whether the problem with an id is known to be over. A new leader does not list all problems at
-    /// once.
+    /// Returns whether the problem with an id is known to be over. Absence from `problems` does not prove
+    /// that, because a new leader needs some time to find all problems.
     pub has_ended: &'a dyn Fn(&str) -> bool,
     /// Current time.
     pub now: Timestamp,
@@ -114,6 +120,8 @@ fn is_critical(problem: &Problem) -> bool {
     problem.severity() == Severity::Critical
 }
 
+/// Returns how long a problem must be absent before it is resolved. `returns` counts how often it has
+/// flapped.
 fn find_flap_delay(record: &ReportedProblem) -> Duration {
     FLAP_DELAYS[(record.returns as usize).min(FLAP_DELAYS.len() - 1)]
 }
@@ -139,10 +147,14 @@ fn selects_problem(target: &NotifyTarget, rights: &Rights, problem: &Problem) ->
 }
 
 impl Reporter {
-    /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least
-    /// once a second.
+    /// Returns the next update of a target, if one is due. Call it again when the update is applied, and at
+    /// least once a second.
+    ///
+    /// The order of priority is: alerts, resolutions, deployments, and the removal of old records.
     pub fn decide(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { rights, now, .. } = situation;
+        // A heartbeat target is only pinged, and receives no messages. Adding a target needs the right to
+        // deploy, so the target is muted while its owner lacks that right.
         if target.spec.is_heartbeat() || rights.check_anywhere(Action::Deploy).is_err() {
             return None;
         }
@@ -184,12 +196,13 @@ impl Reporter {
     fn report_alerts(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, problems, now, .. } = situation;
         let mut due = list_unreported(target, situation);
-        let since =
+        // Problems that were pending before keep their time. Problems that are no longer due are dropped.
+        let with_pending_time =
             |problem: &&Problem| (problem.id.clone(), self.pending.get(&problem.id).copied().unwrap_or(now));
-        self.pending = due.iter().map(since).collect();
-        let first = *self.pending.values().min()?;
-        let last = *self.pending.values().max()?;
-        if now.duration_since(last) < DEBOUNCE && now.duration_since(first) < MAX_DEBOUNCE {
+        self.pending = due.iter().map(with_pending_time).collect();
+        let oldest = *self.pending.values().min()?;
+        let newest = *self.pending.values().max()?;
+        if now.duration_since(newest) < DEBOUNCE && now.duration_since(oldest) < MAX_DEBOUNCE {
             return None;
         }
         // Critical problems come first, and problems of the cluster before problems of stacks.
@@ -208,7 +221,7 @@ impl Reporter {
         }
         let message = write_alerts(&alerts, find_console_url(state).as_deref(), now);
         let reported =
-            alerts.into_iter().map(|found| (found.problem.id.clone(), Some(found.record))).collect();
+            alerts.into_iter().map(|alert| (alert.problem.id.clone(), Some(alert.record))).collect();
         Some(TargetUpdate { reported, message, ..TargetUpdate::default() })
     }
 
@@ -255,7 +268,9 @@ impl Reporter {
 /// its resolution, or has become critical.
 fn create_record(problem: &Problem, previous: Option<&ReportedProblem>, now: Timestamp) -> ReportedProblem {
     let since = match previous {
+        // A warning that has become critical keeps its start time.
         Some(previous) if previous.ended.is_none() => previous.since,
+        // In the API, 0 means that the start time is unknown.
         _ if problem.since == 0 => now,
         _ => Timestamp(problem.since),
     };
@@ -274,28 +289,35 @@ fn create_record(problem: &Problem, previous: Option<&ReportedProblem>, now: Tim
     }
 }
 
-/// Returns the problems that need an alert: they were not reported yet, or were reported as warnings and are
-/// now critical.
+/// Returns the problems that need an alert. Of the problems that the target selects, it omits those that:
+///
+/// * are silenced;
+/// * are covered by the alert about their cause;
+/// * were already reported, unless that was as a warning and they are now critical;
+/// * are explained by planned work, such as a drain or a rollout;
+/// * would exceed [`MAX_REPORTED`].
 fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&'a Problem> {
     let Situation { state, rights, problems, has_ended, now } = situation;
     let is_selected = |problem: &&Problem| {
         selects_problem(target, rights, problem) && (is_critical(problem) || !target.spec.is_critical_only)
     };
-    // A silenced cause does not suppress its consequences, because the silence may be for another stack.
+    // Silenced problems are removed before `selected_ids` is built. So a silenced cause does not cover its
+    // consequences, which may belong to another stack than the silence.
     let is_unsilenced = |problem: &&Problem| find_silence(state, problem, now).is_none();
     let selected: Vec<&Problem> = problems.iter().filter(is_selected).filter(is_unsilenced).collect();
-    let ids: BTreeSet<&str> = selected.iter().map(|problem| problem.id.as_str()).collect();
-    let find_open = |id: &str| target.reported.get(id).filter(|record| record.ended.is_none());
+    let selected_ids: BTreeSet<&str> = selected.iter().map(|problem| problem.id.as_str()).collect();
+    let find_unresolved = |id: &str| target.reported.get(id).filter(|record| record.ended.is_none());
     let mut capacity = MAX_REPORTED.saturating_sub(target.reported.len());
     let mut due = Vec::new();
     for problem in selected {
         let cause = problem.cause.as_str();
-        // The alert about the cause covers its consequences. After the cause has ended, they get some time to
-        // end, too.
-        let is_covered_by_cause =
-            !cause.is_empty() && (ids.contains(cause) || find_open(cause).is_some() || has_ended(cause));
+        // The alert about the cause covers its consequences, whether it is sent now or was sent before. A
+        // cause that has ended covers them, too: the problem tracker clears `cause` only after the
+        // consequences have had some time to recover.
+        let is_covered_by_cause = !cause.is_empty()
+            && (selected_ids.contains(cause) || find_unresolved(cause).is_some() || has_ended(cause));
         let is_reported =
-            find_open(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
+            find_unresolved(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
         let is_planned = !problem.planned.is_empty();
         if is_covered_by_cause || is_reported || is_planned {
             continue;
@@ -313,7 +335,8 @@ fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&
     due
 }
 
-/// Removes problems that have ended long ago, and the problems of stacks that the target no longer gets.
+/// Returns the update that deletes obsolete records: problems that were resolved more than [`FLAP_WINDOW`]
+/// ago, and problems of stacks about which the target no longer receives messages.
 fn forget_problems(
     target: &NotifyTarget,
     Situation { rights, now, .. }: Situation<'_>,

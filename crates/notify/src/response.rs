@@ -79,7 +79,7 @@ impl Response {
             let since_epoch = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
             Some(since_epoch.saturating_sub(Duration::from_millis(now.0)).as_secs_f64())
         };
-        // Telegram, Discord and Matrix also have it in the body.
+        // Telegram, Discord and Matrix also name the delay in the body, each in another field.
         let body = self.parse_json();
         let in_body = body["parameters"]["retry_after"].as_f64().or(body["retry_after"].as_f64());
         let in_body = in_body.or(body["retry_after_ms"].as_f64().map(|millis| millis / 1000.0));
@@ -102,11 +102,12 @@ pub fn check_response(hook: &Hook, response: &Response, now: Timestamp) -> Resul
         _ => &[],
     };
     response.check_status(refusals, now)?;
-    // These services report errors with the status 200.
+    // Some services report errors with the status 200, so their bodies are checked, too.
     match hook.format {
         Format::Slack => check_slack_body(&response.parse_json()),
         Format::Call => check_ping_body(&response.body),
-        // People run these servers themselves, often behind a proxy with a login.
+        // Users host these servers themselves, often behind a proxy with a login. So an HTML body is probably
+        // that login page.
         Format::Gotify | Format::Mattermost | Format::Ntfy
             if response.body.trim_ascii().starts_with(b"<") =>
         {
@@ -118,6 +119,7 @@ pub fn check_response(hook: &Hook, response: &Response, now: Timestamp) -> Resul
     }
 }
 
+/// Fails for a body such as `{"ok": false, "error": "invalid_auth"}`.
 fn check_slack_body(body: &Value) -> Result<(), Failure> {
     if body["ok"] != false {
         return Ok(());
@@ -128,7 +130,8 @@ fn check_slack_body(body: &Value) -> Result<(), Failure> {
     Err(Failure { kind, ..Failure::new(format!("Slack responds with {word}")) })
 }
 
-/// Recognises the calls that healthchecks.io has ignored.
+/// Checks the response to a heartbeat. healthchecks.io responds to a ping that it ignores with the status 200
+/// and a body such as `OK (not found)`.
 fn check_ping_body(body: &[u8]) -> Result<(), Failure> {
     match body.trim_ascii().strip_prefix(b"OK (") {
         None => Ok(()),

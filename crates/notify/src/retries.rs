@@ -12,8 +12,8 @@ const MAX_TEMPORARY_DELAY: Duration = Duration::from_secs(30);
 /// Longest delay after refusals. Discord restricts clients that repeat them often.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(3600);
 
-/// Backoff after the failures of a target. Refusals have a separate backoff, so that a proxy's 404 at the end
-/// of a long outage starts with a short delay.
+/// Backoff after the failures of a target. Temporary failures and refusals have separate backoffs. Otherwise,
+/// a reverse proxy's 404 at the end of a long outage would start with a long delay.
 pub struct RetryDelays {
     temporary: ExponentialBackoff,
     refusals: ExponentialBackoff,
@@ -33,13 +33,15 @@ impl Default for RetryDelays {
 }
 
 impl RetryDelays {
-    /// Returns the time until the next attempt. For a heartbeat target, `interval` is the time between
-    /// heartbeats, which limits the backoff. It is zero for other targets.
+    /// Returns the time until the next attempt.
+    ///
+    /// A heartbeat target is pinged at a fixed `interval`, which then limits the backoff. For other targets,
+    /// `interval` is zero. A delay that the server has asked for takes precedence over both.
     pub fn choose(&mut self, failure: &Failure, interval: Duration) -> Duration {
         let delay = match failure.kind {
             FailureKind::Temporary => self.temporary.next(),
-            // For a message, `Content` means here that the server has also refused the short note that
-            // replaces it.
+            // The caller replaces a message whose content is refused with a short note (`write_replacement`).
+            // So `Content` means here that the server refuses that note, too.
             FailureKind::Content | FailureKind::Permanent => self.refusals.next(),
         };
         let delay = delay.unwrap_or(MAX_TEMPORARY_DELAY);

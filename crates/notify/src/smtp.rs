@@ -40,7 +40,8 @@ struct Reply {
 /// Sends a message as a mail. `cluster` is the id of the cluster.
 ///
 /// # Errors
-/// When the server does not accept it. Except in a test, it is enough that one recipient exists.
+/// When the server does not accept the mail. The permanent refusal of a recipient is no error if another
+/// recipient is accepted, unless the message is a test message.
 pub async fn send_mail(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     tls: ClientConfig,
@@ -60,15 +61,21 @@ pub async fn send_mail(
             result => result?,
         }
     }
-    if refusals.len() == mail.to.len() {
+    let are_all_refused = refusals.len() == mail.to.len();
+    if are_all_refused {
         return refusals.pop().map_or(Ok(()), Err);
     }
     session.send_command("DATA").await?.check(3, "the mail")?;
+    // A line with a single dot ends the mail.
     let reply = session.send_command(&format!("{}.", mail.format(message, cluster))).await?;
-    reply
-        .check(2, "the mail")
-        .map_err(|failure| Failure { kind: failure.kind.min(FailureKind::Content), ..failure })?;
-    // The server has the mail, whatever happens now.
+    if let Err(mut failure) = reply.check(2, "the mail") {
+        // The server has accepted sender and recipients, so it refuses only this mail's content.
+        if failure.kind == FailureKind::Permanent {
+            failure.kind = FailureKind::Content;
+        }
+        return Err(failure);
+    }
+    // The server has accepted the mail, so a failure of `QUIT` does not matter.
     let _ = session.write("QUIT").await;
     Ok(())
 }
@@ -101,7 +108,8 @@ impl Session {
         Ok(self)
     }
 
-    /// Returns the server's extensions, in capitals.
+    /// Sends `EHLO`, and returns the server's extensions in uppercase. They follow the first line of the
+    /// reply.
     async fn greet(&mut self, mail: &Mail) -> Result<Vec<String>, Failure> {
         let name = mail.client_host.clone().unwrap_or_else(read_machine_name);
         let reply = self.send_command(&format!("EHLO {name}")).await?;
@@ -121,6 +129,7 @@ impl Session {
     }
 
     async fn log_in(&mut self, extensions: &[String], user: &str, password: &str) -> Result<(), Failure> {
+        // Servers write `AUTH PLAIN LOGIN` or `AUTH=PLAIN LOGIN`.
         let methods = extensions.iter().filter_map(|line| line.strip_prefix("AUTH"));
         let methods: Vec<&str> = methods.flat_map(|list| list.split([' ', '='])).collect();
         let steps = if methods.contains(&"PLAIN") {
@@ -177,7 +186,8 @@ impl Session {
 }
 
 impl Reply {
-    /// Checks the first digit of the code. The reason leaves out addresses, because they are part of the URL.
+    /// Fails unless the first digit of the code is `expected`. `subject` names what the server has refused.
+    /// The error omits mail addresses, because they are part of the target's secret URL.
     fn check(&self, expected: u16, subject: &str) -> Result<(), Failure> {
         if self.code / 100 == expected {
             return Ok(());

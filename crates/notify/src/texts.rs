@@ -1,8 +1,12 @@
-//! Writes the titles and texts of notifications: alerts, resolutions, deployments and tests.
+//! Writes the titles and texts of notifications: alerts, resolutions, deployments and tests. A problem, such
+//! as a lost node, has a title, a reason, remedies (advice with a shell command) and details (such as log
+//! lines).
 //!
 //! Chat services limit the size of a message, so each part has a limit in bytes, and `join_parts` shortens or
-//! omits the parts that do not fit. Text that users control passes through `clean`, which removes line
-//! breaks. So it never begins a line of its own, and cannot pose as a remedy or as another problem.
+//! omits the parts that do not fit.
+//!
+//! Text that users control passes through `clean`, which removes line breaks. So such text never begins a
+//! line of its own, and cannot pose as a remedy or as another problem.
 
 use std::time::Duration;
 
@@ -22,9 +26,10 @@ const MAX_LINE_BYTES: usize = 350;
 const MAX_REMEDIES: usize = 3;
 /// Longest line of a problem's details, such as a log line.
 const MAX_DETAIL_BYTES: usize = 200;
-/// Size of a problem's description up to which details are added.
+/// Longest description of a problem including its details. The difference to [`MAX_TEXT_BYTES`] leaves space
+/// for the title.
 const MAX_DETAILED_BYTES: usize = MAX_TEXT_BYTES - 2 * MAX_NAME_BYTES;
-/// Largest number of ids that a webhook gets.
+/// Largest number of problem ids in a message's field `problems`, which only webhooks receive.
 const MAX_IDS: usize = 20;
 
 /// Problem that a message is to report.
@@ -48,20 +53,23 @@ pub(crate) struct Resolution<'a> {
 
 /// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
 pub(crate) fn clean(text: &str, limit: usize) -> String {
-    let controls = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    // The two ranges contain Unicode's line separators and its controls of the text direction.
+    let is_control =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let mut line = String::new();
     for letter in text.trim().chars() {
         if line.len() + letter.len_utf8() > limit {
             line.push('…');
             break;
         }
-        line.push(if controls(letter) { ' ' } else { letter });
+        line.push(if is_control(letter) { ' ' } else { letter });
     }
     line
 }
 
 /// Formats a time as in RFC 3339.
 pub(crate) fn format_time(at: Timestamp) -> String {
+    // The time is rounded down to whole seconds.
     let millis = i64::try_from(at.0 / 1000 * 1000).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(millis).map(|time| time.to_string()).unwrap_or_default()
 }
@@ -70,11 +78,13 @@ fn format_span(span: Duration) -> String {
     humantime::format_duration(Duration::from_secs(span.as_secs())).to_string()
 }
 
+/// Returns a message without a number. The state machine assigns the number when it queues the message.
 fn create_message(kind: MessageKind, title: String, text: String, now: Timestamp) -> Message {
     Message { number: 0, at: now, kind, title, text, problems: Vec::new() }
 }
 
-/// Returns a title for several problems, of which the first has the title `first`.
+/// Returns the title of a message about `count` problems, such as "Critical: Node a is down, and 1 more
+/// problem". `first` is the title of the first problem.
 fn write_title(word: &str, first: &str, count: usize) -> String {
     match count {
         0 | 1 => format!("{word}: {first}"),
@@ -96,17 +106,18 @@ impl Part {
     }
 }
 
-/// Joins the parts that fit into a message, and counts the omitted parts in a last line that ends with
-/// `advice`.
-fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) -> String {
+/// Joins as many parts as fit into a message. Each part is included in full if it fits, or else as its
+/// summary. The remaining parts are counted in a last line, "And 3 more", to which `ending` is appended.
+fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, ending: &str) -> String {
     let mut kept = Vec::new();
     let mut bytes = 0;
     let mut omitted = 0;
     for Part { text, summary } in parts {
-        // The last third is reserved for summaries, so that a message can name many problems.
-        let limit =
-            if summary.is_none() || kept.is_empty() { MAX_TEXT_BYTES } else { MAX_TEXT_BYTES * 2 / 3 };
-        let fitting = if bytes + text.len() <= limit {
+        // A message should name many problems. So a part that has a summary must leave the last third of the
+        // message to summaries, unless it is the first part.
+        let leaves_room_for_summaries = summary.is_some() && !kept.is_empty();
+        let full_text_limit = if leaves_room_for_summaries { MAX_TEXT_BYTES * 2 / 3 } else { MAX_TEXT_BYTES };
+        let fitting = if bytes + text.len() <= full_text_limit {
             Some(text)
         } else {
             summary.filter(|summary| bytes + summary.len() <= MAX_TEXT_BYTES)
@@ -120,7 +131,7 @@ fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) 
         }
     }
     if omitted > 0 {
-        kept.push(format!("And {omitted} more{advice}"));
+        kept.push(format!("And {omitted} more{ending}"));
     }
     kept.join(separator)
 }
@@ -136,12 +147,15 @@ pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Tim
     };
     let parts = alerts.iter().map(|alert| {
         let title = &alert.record.title;
-        let details = describe_alert(alert);
-        let long = if alerts.len() == 1 { details } else { format!("{title}\n{details}") };
-        Part { text: long, summary: Some(format!("{title} ({})", clean(&alert.problem.id, MAX_NAME_BYTES))) }
+        let description = describe_alert(alert);
+        // A single problem needs no heading, because its title is the title of the message.
+        let text = if alerts.len() == 1 { description } else { format!("{title}\n{description}") };
+        Part { text, summary: Some(format!("{title} ({})", clean(&alert.problem.id, MAX_NAME_BYTES))) }
     });
     let mut text = join_parts(parts, "\n\n", ": wharf status");
-    text.extend(console.map(|url| format!("\nConsole: {url}")));
+    if let Some(url) = console {
+        text += &format!("\nConsole: {url}");
+    }
     let problems = alerts.iter().take(MAX_IDS).map(|alert| alert.problem.id.clone()).collect();
     Some(Message {
         problems,
@@ -173,14 +187,14 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
             format_span(*flap_delay)
         ));
     }
-    // The details come last, because some services truncate texts. If not all details fit, the last lines are
-    // kept, which matter most in a log.
-    let position = lines.len();
+    // The details come last, because some services truncate texts. They are visited backwards, and each is
+    // inserted before its successor. So if not all fit, the last lines are kept, which matter most in a log.
+    let details_start = lines.len();
     let mut bytes: usize = lines.iter().map(|line| line.len() + 1).sum();
     for line in details.iter().rev().map(|line| format!("> {}", clean(line, MAX_DETAIL_BYTES))) {
         bytes += line.len() + 1;
         if bytes <= MAX_DETAILED_BYTES {
-            lines.insert(position, line);
+            lines.insert(details_start, line);
         }
     }
     lines.join("\n")
@@ -216,6 +230,7 @@ pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Optio
         [(name, _)] => format!("New image for {name}"),
         _ => format!("New images for {} services", images.len()),
     };
+    // A long command is omitted instead of truncated, because a truncated command could do something else.
     let parts = images.iter().map(|(name, command)| {
         if command.len() <= MAX_LINE_BYTES {
             Part::without_summary(format!("To install it: {}", clean(command, MAX_LINE_BYTES)))
@@ -231,7 +246,8 @@ pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Optio
 pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
     let text =
         format!("{} has sent this test to the target {target}. It works.", clean(user, MAX_NAME_BYTES));
-    // Receivers drop messages whose number they have seen.
+    // A test is not queued, so the state machine gives it no number. The time serves as a unique number,
+    // because receivers drop a message whose number they have seen.
     Message {
         number: now.0,
         ..create_message(MessageKind::Test, "Test message from Wharf".to_owned(), text, now)

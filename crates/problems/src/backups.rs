@@ -1,4 +1,5 @@
-//! Problems of the backups of volumes, and remedies for a volume whose node is missing.
+//! Problems of the backups of volumes, and remedies (advice with a shell command) for a volume whose node is
+//! missing.
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 /// has no schedule or no data yet.
 #[must_use]
 pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
+    // `unused_on` contains the nodes to which the volume is assigned, but on which no task has used it yet.
     let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
     if !has_data {
         return None;
@@ -25,23 +27,26 @@ pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
     find_deadline(schedule, &volume.backups)
 }
 
-/// Returns the time from which the first unhandled backup of a schedule is overdue: [`MAX_BACKUP_TIME`] after
-/// it is due, or when the following backup is due, whichever is earlier.
+/// Returns the time from which the next backup of a schedule is overdue: [`MAX_BACKUP_TIME`] after it is due,
+/// or when the following backup is due, whichever is earlier. Due times up to `handled_until` need no backup
+/// any more.
 pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupHistory) -> Option<Timestamp> {
     let timetable = Timetable::parse(schedule).ok()?;
     let due = timetable.find_next(history.handled_until)?;
-    let next = timetable.find_next(due).unwrap_or(Timestamp(u64::MAX));
-    Some(next.min(due.plus(MAX_BACKUP_TIME)))
+    let following_due = timetable.find_next(due).unwrap_or(Timestamp(u64::MAX));
+    Some(following_due.min(due.plus(MAX_BACKUP_TIME)))
 }
 
 /// Returns the most important problem of a volume's backups.
 #[must_use]
 pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) -> Option<Problem> {
     let name = &volume.name;
-    // The remedies need the backup settings of the volume's stack, which are removed together with the stack.
+    // Nothing is reported once the volume's stack has been removed, because the remedies need the stack's
+    // backup settings.
     if !volume.backups_declared || volume.removing {
         return None;
     }
+    // Each reason ends with the age of the last good backup. A `since` of 0 means that the start is unknown.
     let create = |kind, title, reason: &str, remedies, since| {
         let mut problem = create_problem(kind, name, Severity::Warning, title, reason, remedies);
         let age = describe_last_backup(volume.last_backup.as_ref().map(|backup| Timestamp(backup.at)), now);
@@ -79,7 +84,7 @@ pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> S
     }
 }
 
-/// Volume whose data a task needs, on a node that runs no tasks.
+/// Volume that a task needs, but whose node cannot run tasks.
 #[derive(Clone, Copy, Debug)]
 pub struct StrandedVolume<'a> {
     /// Name of the volume.
@@ -90,7 +95,7 @@ pub struct StrandedVolume<'a> {
     pub absence: NodeAbsence,
     /// Time of its last good backup.
     pub last_backup: Option<Timestamp>,
-    /// Name of a node that could take it.
+    /// Name of a node to which the volume could be moved or restored.
     pub other_node: Option<&'a str>,
 }
 
@@ -105,7 +110,8 @@ pub enum NodeAbsence {
     Removed,
 }
 
-/// Replaces the advice for a service that finds no node, because no additional node would have its data.
+/// Replaces the remedies of a service that finds no node because of a stranded volume. The default advice, to
+/// add a node, would not help, because a new node would not have the volume's data.
 pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
     let other = other_node.unwrap_or("NODE");

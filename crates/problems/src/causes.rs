@@ -11,7 +11,7 @@ use wharf_proto::v1::Problem;
 
 use crate::{Kind, Subject, TypedProblem, find_subject, machines::CLUSTER, registries::is_failed_pull};
 
-/// Largest number of causes between a problem and its root cause.
+/// Largest number of causes that are followed from a problem. The limit also ends the search in a cycle.
 const MAX_CHAIN: usize = 32;
 
 /// Problems by their ids.
@@ -43,7 +43,8 @@ impl<'a> CauseFinder<'a> {
         }
     }
 
-    /// Returns the root cause; `None` also for a cycle of services that wait for each other.
+    /// Returns the root cause. Returns `None` if the problem has no cause, or if its causes form a cycle, as
+    /// with services that wait for each other.
     pub(crate) fn find_root(&self, problem: &'a Problem) -> Option<&'a Problem> {
         let causes = std::iter::successors(self.find_cause(problem), |cause| self.find_cause(cause));
         causes.take(MAX_CHAIN).last().filter(|root| self.find_cause(root).is_none())
@@ -51,53 +52,70 @@ impl<'a> CauseFinder<'a> {
 
     /// Returns the direct cause of a problem.
     fn find_cause(&self, problem: &'a Problem) -> Option<&'a Problem> {
+        // A task that cannot pull its image is explained by the outage of its registry.
         if let Some(outage) = self.outages.iter().copied().find(|outage| is_failed_pull(problem, outage)) {
             return Some(outage);
         }
-        let find = |kinds: &[Kind], name: &str| {
-            kinds.iter().find_map(|kind| self.problems.get(&*kind.create_id(name)).copied())
-        };
-        let find_node_problem = || find(&[Kind::NodeLost, Kind::NodeTroubled], &problem.node);
-        let find_service_problem = |name: &str| {
-            let kinds = [
-                Kind::ServiceFailing,
-                Kind::NoNode,
-                Kind::ServiceWaiting,
-                Kind::SlowStart,
-                Kind::UpdateStopped,
-                Kind::ContainerFailing,
-            ];
-            find(&kinds, name)
-        };
-        // Services that were changed together are rolled back together, so the failure of another service can
-        // be the cause.
-        let find_failed_sibling = || {
-            let failed = problem.dependencies.first()?;
-            find(&[Kind::UpdateRolledBack], failed).or_else(|| find_service_problem(failed))
-        };
         match (problem.kind()?, find_subject(problem)?) {
+            // These problems are always root causes.
             (Kind::NodeLost | Kind::NodeTroubled | Kind::RouteUnusable, _) => None,
-            // A machine with a controller and an agent uses the same name for both.
-            (Kind::ControllerUnreachable, Subject::Controller(name)) => find(&[Kind::NodeLost], name),
-            (Kind::ServiceWaiting, _) => find_node_problem()
-                .or_else(|| problem.dependencies.iter().map(String::as_str).find_map(find_service_problem)),
-            (Kind::NodeClockWrong, _) => find(&[Kind::ClusterTimeWrong], CLUSTER),
-            (Kind::DiskFilling, _) => find(&[Kind::NodeTroubled], &problem.node),
-            (Kind::RouteErrors, Subject::Route(name)) => {
-                find_service_problem(&problem.service).or_else(|| find(&[Kind::RouteUnusable], name))
+            // A machine with a controller and an agent uses the same name for both, so the lost node of this
+            // name explains the controller.
+            (Kind::ControllerUnreachable, Subject::Controller(name)) => {
+                self.find_first(&[Kind::NodeLost], name)
             }
-            (Kind::UpdateStopped | Kind::UpdateRolledBack, _) => {
-                find(&[Kind::ImageUpdateFailing], &problem.service)
-                    .or_else(|| find(&[Kind::CommitFailed], &problem.stack))
-                    .or_else(find_failed_sibling)
+            (Kind::ServiceWaiting, _) => self
+                .find_node_problem(&problem.node)
+                .or_else(|| problem.dependencies.iter().find_map(|name| self.find_service_problem(name))),
+            (Kind::NodeClockWrong, _) => self.find_first(&[Kind::ClusterTimeWrong], CLUSTER),
+            // A node that cannot start tasks because of its full disk is reported only once, as troubled.
+            (Kind::DiskFilling, _) => self.find_first(&[Kind::NodeTroubled], &problem.node),
+            (Kind::RouteErrors, Subject::Route(name)) => self
+                .find_service_problem(&problem.service)
+                .or_else(|| self.find_first(&[Kind::RouteUnusable], name)),
+            // A failed update belongs to the automatic image update or the Git commit that has started it.
+            (Kind::UpdateStopped | Kind::UpdateRolledBack, _) => self
+                .find_first(&[Kind::ImageUpdateFailing], &problem.service)
+                .or_else(|| self.find_first(&[Kind::CommitFailed], &problem.stack))
+                .or_else(|| self.find_failed_sibling(problem)),
+            (Kind::ImageUpdateFailing, _) => self.find_failed_sibling(problem),
+            (Kind::RouteDown, _) => {
+                self.find_node_problem(&problem.node).or_else(|| self.find_service_problem(&problem.service))
             }
-            (Kind::ImageUpdateFailing, _) => find_failed_sibling(),
-            (Kind::RouteDown, _) => find_node_problem().or_else(|| find_service_problem(&problem.service)),
             (Kind::CertificateFailing, _) => {
                 self.certificates.get(find_host(problem)?).copied().filter(|first| first.id != problem.id)
             }
-            _ => find_node_problem(),
+            _ => self.find_node_problem(&problem.node),
         }
+    }
+
+    /// Returns a problem of the object `name`, trying the kinds in order.
+    fn find_first(&self, kinds: &[Kind], name: &str) -> Option<&'a Problem> {
+        kinds.iter().find_map(|kind| self.problems.get(&*kind.create_id(name)).copied())
+    }
+
+    fn find_node_problem(&self, node: &str) -> Option<&'a Problem> {
+        self.find_first(&[Kind::NodeLost, Kind::NodeTroubled], node)
+    }
+
+    fn find_service_problem(&self, service: &str) -> Option<&'a Problem> {
+        let kinds = [
+            Kind::ServiceFailing,
+            Kind::NoNode,
+            Kind::ServiceWaiting,
+            Kind::SlowStart,
+            Kind::UpdateStopped,
+            Kind::ContainerFailing,
+        ];
+        self.find_first(&kinds, service)
+    }
+
+    /// Returns the problem of the service whose failure has caused a rollback of `problem`'s service.
+    /// Services that were changed together are rolled back together, and `dependencies` then names the failed
+    /// one.
+    fn find_failed_sibling(&self, problem: &Problem) -> Option<&'a Problem> {
+        let failed = problem.dependencies.first()?;
+        self.find_first(&[Kind::UpdateRolledBack], failed).or_else(|| self.find_service_problem(failed))
     }
 }
 

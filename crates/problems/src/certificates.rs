@@ -1,4 +1,5 @@
-//! Problems of the certificates for host names.
+//! Problems of the TLS certificates that the proxies serve for host names: a certificate has expired, expires
+//! soon, or could not be obtained.
 
 use wharf_proto::v1::{Problem, SiteCertificate};
 
@@ -13,13 +14,15 @@ pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> 
     let Some((severity, title)) = judge_certificate(certificate) else { return Vec::new() };
     let name = &certificate.name;
     let add = || advise("Add a new one:", format!("wharf certificate add '{name}' --cert FILE --key FILE"));
-    let (reason, remedies) = if certificate.issuer == "user" && severity == Severity::Critical {
+    let is_added_by_admin = certificate.issuer == "user";
+    let has_expired = severity == Severity::Critical;
+    let (reason, remedies) = if is_added_by_admin && has_expired {
         let remove = advise("Or accept that:", format!("wharf certificate rm '{name}'"));
         (
             "An admin has added it. Visitors now get a certificate that their browsers may not trust.",
             vec![add(), remove],
         )
-    } else if certificate.issuer == "user" {
+    } else if is_added_by_admin {
         ("An admin has added it, so the cluster does not renew it.", vec![add()])
     } else {
         let remedy = advise("After a repair, request it again:", format!("wharf certificate renew '{name}'"));

@@ -14,10 +14,10 @@ use crate::{
     problem::{advise, create_problem, format_span},
 };
 
-/// Largest difference between a node's clock and the clocks of the controllers.
+/// Largest difference between a node's clock and the clocks of the controllers that is not reported.
 const MAX_NODE_OFFSET: Duration = Duration::from_secs(60);
-/// Largest difference between the cluster's time and the controllers' clocks. The cluster corrects that much
-/// in an hour.
+/// Largest difference between the cluster's time and the controllers' clocks that is not reported. At a rate
+/// of a tenth, the cluster corrects that much in an hour.
 const MAX_CLUSTER_OFFSET: Duration = Duration::from_secs(6 * 60);
 /// Shortest time without a leader that is reported.
 const MIN_OUTAGE: Duration = Duration::from_secs(20);
@@ -73,8 +73,8 @@ fn describe_cluster_time(clocks: Timestamp, now: Timestamp) -> Problem {
     create_problem(Kind::ClusterTimeWrong, CLUSTER, severity, title.to_owned(), &reason, remedies)
 }
 
-/// Returns a problem if a node's clock is far from the clocks of the controllers. `offset` is positive if it
-/// is ahead.
+/// Returns a problem if a node's clock is far from the clocks of the controllers. `offset` is in
+/// milliseconds, and is positive if the node's clock is ahead.
 #[must_use]
 pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
     (Duration::from_millis(offset.unsigned_abs()) > MAX_NODE_OFFSET).then(|| {

@@ -1,4 +1,4 @@
-//! Problems of standalone containers.
+//! Problems of standalone containers: unhealthy, in a crash loop, or failed within a Compose project.
 
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{ContainerHealth, ContainerPhase};
@@ -15,6 +15,7 @@ use crate::{
 /// SIGKILL or SIGTERM.
 const INTENDED_CODES: [i32; 6] = [0, 129, 130, 131, 137, 143];
 
+/// Returns the problem of a standalone container, which the API represents as a service with one task.
 pub(crate) fn find_container_problem(service: &Service, task: &Task, now: Timestamp) -> Option<Problem> {
     let container = task.container.as_ref()?;
     let has_just_ended = container.finished.is_some_and(|end| Timestamp(end).plus(SETTLING_TIME) > now);
@@ -27,6 +28,8 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: Timest
         ContainerPhase::Restarting if container.restarts >= REPEATED_RESTARTS => {
             (Severity::Critical, "keeps failing", restarts())
         }
+        // A container in a crash loop runs briefly between its exits, so it remains a problem until its last
+        // exit is `SETTLING_TIME` ago.
         ContainerPhase::Running if container.restarts > REPEATED_RESTARTS && has_just_ended => {
             (Severity::Critical, "keeps failing", restarts())
         }
@@ -46,7 +49,7 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: Timest
 /// Returns the project of a container that `docker compose up` has created.
 fn find_project(service: &Service) -> Option<&str> {
     let labels = &service.spec.as_ref()?.template.as_ref()?.container.as_ref()?.labels;
-    // `docker compose run` sets this label.
+    // `docker compose run` sets this label on its containers, which are not expected to keep running.
     if labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True") {
         return None;
     }
@@ -56,6 +59,7 @@ fn find_project(service: &Service) -> Option<&str> {
     is_shell_safe.then_some(project.as_str())
 }
 
+/// Returns why a stopped container has failed, or `None` if it has ended as intended.
 fn describe_failure(task: &Task, container: &ContainerState) -> Option<String> {
     if !container.error.is_empty() {
         return Some(container.error.clone());

@@ -17,11 +17,11 @@ use crate::{
     problem::{advise, create_problem, offer_all_logs, offer_log},
 };
 
-/// Time for which a registry may give no answer about new images.
+/// Time after which it is reported that a registry does not answer the checks for new images.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Returns the problems of a source: the problem of its repository, and the problem of the wanted commit of
-/// each of its stacks.
+/// Returns the problems of a source: a repository that cannot be read, and for each of its stacks, a latest
+/// commit that has failed or is delayed.
 #[must_use]
 pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;
@@ -39,14 +39,17 @@ pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     repository_problem.into_iter().chain(stack_problems).collect()
 }
 
+/// Returns a problem if the deployment of a commit to a stack has failed or is delayed.
 fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
     let commit = Commit::shorten(&deployment.commit.id);
-    // Further lines can quote files, which not every reader of the stack may see.
+    // Only the first line is used, because further lines can quote files that not every reader of the stack
+    // may see.
     let message = deployment.message.lines().next().unwrap_or_default();
     let retry = || advise("Push a correction. For details:", format!("wharf source show {source}"));
     let (kind, title, reason, remedy) = match deployment.state {
         DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),
         DeploymentState::RolledBack => (Kind::CommitFailed, "was rolled back", message, retry()),
+        // While a commit is being prepared, a message explains why it cannot proceed.
         DeploymentState::Preparing if !message.is_empty() => (
             Kind::CommitDelayed,
             "cannot be deployed yet",
@@ -65,7 +68,7 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
     Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
 }
 
-/// Offers the log of a task that has failed with a commit.
+/// Returns the remedy that shows the log of a task that has failed after a commit was applied.
 fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Option<Remedy> {
     let applied = deployment.applied?;
     let rollouts = state.services_of(stack).filter_map(|service| service.rollout.as_ref());
@@ -78,6 +81,7 @@ fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Opti
     // failed task.
     log_of_rollback.or_else(|| {
         let mut records = state.history().iter().rev().take_while(|record| record.at >= applied);
+        // The record of a task is named like `shop/web.1`.
         let failure = records.find(|record| {
             (&*record.kind, &*record.action) == ("task", TaskState::Failed.name())
                 && record.name.split_once('/').is_some_and(|(owner, _)| owner == stack)
@@ -86,7 +90,8 @@ fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Opti
     })
 }
 
-/// Returns a problem if a service does not get the new images that it follows.
+/// Returns a problem if the automatic image update of a service does not work. `update` is the progress of
+/// that update.
 #[must_use]
 pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp) -> Option<Problem> {
     let name = service.name.to_string();

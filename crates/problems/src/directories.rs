@@ -1,9 +1,13 @@
 //! Problems of mounted paths whose content has diverged.
 //!
-//! A relative path in a Compose file (a path of the "project") is uploaded into a volume, of which each node
-//! has a copy. It diverges if containers write to the copies on several nodes, or if both a container and a
-//! new upload change the same file. An absolute path diverges if services that should share it run on
-//! different nodes.
+//! The *project* is the directory with the user's Compose file. A bind mount with a relative path is uploaded
+//! from there into a volume, of which each node has its own copy. Such a path diverges in two ways:
+//!
+//! * containers write to the copies on several nodes;
+//! * both a container and a new upload change the same file.
+//!
+//! A bind mount with an absolute path is a directory of the node. It diverges if services that should share
+//! it run on different nodes.
 
 use wharf_cluster::feasibility::SplitPath;
 use wharf_proto::{
@@ -21,9 +25,10 @@ use crate::{
 pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
     let name = &volume.name;
     let path = &volume.spec.as_ref()?.directory.as_ref()?.path;
+    // `homes` are the nodes to which the volume is assigned. `copies` are other nodes that have data under
+    // its name.
     let nodes: Vec<&str> = volume.homes.iter().chain(&volume.copies).map(|home| home.node.as_str()).collect();
-    // With fewer than two nodes, there is no problem.
-    let other = nodes.get(1)?;
+    let [_, second_node, ..] = nodes[..] else { return None };
     let usage = match &volume.homes[..] {
         [home] => format!("The tasks use the data on {}.", home.node),
         [] => "The tasks wait for a choice.".to_owned(),
@@ -39,7 +44,7 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
             "To choose a node's data, stop the services, and run:",
             format!("wharf volume use {name} --node NODE"),
         ),
-        advise("Delete the data that is not used:", format!("wharf volume rm {name} --node {other}")),
+        advise("Delete the data that is not used:", format!("wharf volume rm {name} --node {second_node}")),
     ];
     let title = format!("{path} of {} has different data on several nodes", volume.stack);
     let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
@@ -75,9 +80,12 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     Some(Problem { stack: volume.stack.clone(), ..problem })
 }
 
-/// Returns the problem of a service that uses the same absolute path as another service, but on `node`.
+/// Returns the problem of a service that mounts an absolute path on `node`, while another service writes to
+/// that path on a different node.
 #[must_use]
 pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
+    // `key` has the slot and the path (`source`) of this service, and `other` is the directory of the other
+    // service.
     let SplitPath { key, other, is_writer, .. } = split;
     let service = key.service.to_string();
     let slot = key.slot_name();
@@ -89,6 +97,7 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
         other.key.source,
         other.node_name
     );
+    // A service that only reads has no data of its own on its node, so a restart is enough.
     let remedy = if *is_writer {
         advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
@@ -101,7 +110,8 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     Problem { stack: key.service.stack.to_string(), service, ..problem }
 }
 
-/// Marks the wait of a service as planned, because one of its volumes is being moved, backed up or restored.
+/// Marks the problem of a waiting service as planned work, for which no alert is sent. The service waits
+/// because one of its volumes is being moved, backed up or restored.
 pub fn explain_busy_volume(problem: &mut Problem) {
     Work::VolumeCopy.name().clone_into(&mut problem.planned);
     problem.remedies = vec![advise("It starts when the data is copied. To follow that:", "wharf volume ls")];

@@ -1,4 +1,5 @@
-//! Problems of the disks of nodes.
+//! Problems of the disks of nodes. A full disk is critical. A disk that is nearly full, or that will be full
+//! within a day at its present growth, is a warning.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,7 +16,7 @@ use crate::{
 /// A disk is full if its free space is below both this share of its size, in percent, and [`FULL_BYTES`].
 const FULL_PERCENT: u64 = 2;
 const FULL_BYTES: u64 = 64 << 20;
-/// The same for a disk that is nearly full.
+/// A disk is nearly full if its free space is below both this share, in percent, and [`LOW_BYTES`].
 const LOW_PERCENT: u64 = 10;
 const LOW_BYTES: u64 = 10 << 30;
 /// The growth of a disk's content is only considered with less free space than this share. Otherwise, the
@@ -33,12 +34,12 @@ pub struct Disk<'a> {
     pub size: u64,
     /// Free space.
     pub available: u64,
-    /// Recent growth of its content in an hour; 0 if it is unknown or shrinks.
+    /// Recent growth of its content in bytes per hour; 0 if that is unknown, or if the content shrinks.
     pub hourly_growth: u64,
 }
 
-/// Returns a problem if some of a node's disks are full, or will be soon. `volumes` has the bytes of its
-/// largest volumes.
+/// Returns a problem if some of a node's disks are full, or will be soon. `volumes` contains the sizes of the
+/// node's largest volumes in bytes, by name.
 #[must_use]
 pub fn find_disk_problem<'a>(
     node: &str,

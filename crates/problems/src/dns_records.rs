@@ -1,4 +1,5 @@
-//! Problems of the A and AAAA records that the cluster keeps for host names.
+//! Problems of the A and AAAA records that the cluster maintains at a DNS provider, so that the host names of
+//! routes point to the nodes with a proxy.
 
 use wharf_cluster::{
     model::RecordStatus,
@@ -16,6 +17,7 @@ use crate::{
 #[must_use]
 pub fn find_record_problem(host: &ManagedHost, status: &RecordStatus) -> Option<Problem> {
     let name = &host.name;
+    // A host name without a stack no longer has a route.
     let stack = host.stack.clone()?;
     let remedy = match status {
         RecordStatus::Kept | RecordStatus::Alias(_) | RecordStatus::NoServingNode => return None,

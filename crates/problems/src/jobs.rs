@@ -1,7 +1,11 @@
-//! Problems of the runs of jobs with a schedule or with parameters:
+//! Problems of jobs that run repeatedly: on a schedule, or on request with values for their parameters. A
+//! *run* is one such execution. `Service::runs` lists the latest runs, oldest first. The job's `overlap`
+//! policy decides what happens if a run is due while the previous run has not ended.
+//!
+//! These problems are detected:
 //!
 //! * the last run has failed;
-//! * a run with parameters was interrupted, and nobody has repeated it;
+//! * a run with parameters was interrupted by the failure of its node, and nobody has repeated it;
 //! * with `overlap: replace`, each run is stopped by the next run before it completes;
 //! * with other overlap policies, a run takes so long that it blocks later runs.
 
@@ -13,7 +17,7 @@ use wharf_cluster::{
     model::{self, ExecutionState, Overlap, TaskState},
     timetable::Timetable,
 };
-use wharf_proto::v1::{JobRun, Problem, Service, Task, service_spec::Mode};
+use wharf_proto::v1::{JobRun, Problem, Remedy, Service, Task, service_spec::Mode};
 
 use crate::{
     Kind, Severity,
@@ -25,18 +29,26 @@ use crate::{
 const MAX_BLOCKED_RUNS: usize = 3;
 /// Longest time for which a run may block the next run, even if fewer runs were due meanwhile.
 const MAX_BLOCKING_TIME: Duration = Duration::from_secs(6 * 3600);
-/// A run may take this many times as long as the longest one that has completed.
+/// A run is not overdue until it has taken this many times as long as the job's longest completed run.
 const DURATION_FACTOR: u64 = 2;
 /// Time for which a run that its node has interrupted is shown.
 const INTERRUPTION_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns whether a user has stopped the schedule of a job. Like a stopped service, it then has no problem.
+/// Returns whether a user has suspended a scheduled job, or scaled it to zero. Like a stopped service, such a
+/// job has no problems.
 fn is_suspended(job: &Service) -> bool {
     let mode = job.spec.as_ref().and_then(|spec| spec.mode.as_ref());
     let has_no_slots = matches!(mode, Some(Mode::ReplicatedJob(mode)) if mode.completions == 0);
     job.schedule().is_some_and(|schedule| schedule.suspended || has_no_slots)
 }
 
+/// Returns the remedy that shows the log of a run, unless none of its tasks is left.
+fn offer_run_log(run: &JobRun) -> Option<Remedy> {
+    let task = run.find_task_with_log();
+    (!task.is_empty()).then(|| offer_log(task))
+}
+
+/// Returns a problem if the latest run with a result (complete or failed) has failed.
 pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     if is_suspended(job) {
         return None;
@@ -47,7 +59,7 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
         .rev()
         .filter(|run| matches!(run.state(), Some(ExecutionState::Complete | ExecutionState::Failed)));
     let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
-    let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
+    let log = offer_run_log(run);
     let next_step = match job.parameters() {
         [] if find_running(job).is_some() => {
             advise("The next run has begun. To follow it:", format!("wharf logs -f {}", job.name))
@@ -62,8 +74,8 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     Some(Problem { since: run.since, ..problem })
 }
 
-/// Returns the interrupted runs of a job with parameters that nobody has started again, each with the time
-/// until which it is shown. Later runs with other values do not make up for them.
+/// Returns the interrupted runs of a job with parameters, each with the time until which it is reported. A
+/// run is omitted if a later run has the same parameter values.
 pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&JobRun, Timestamp)> {
     let is_repeated = move |run: &JobRun| {
         job.runs.iter().any(|later| later.number > run.number && later.values == run.values)
@@ -95,11 +107,11 @@ pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
         |run: &&JobRun| !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped));
     let results = job.runs.iter().rev().filter(is_result);
     let replaced = Vec::from_iter(results.take_while(|run| run.state() == Some(ExecutionState::Replaced)));
+    // If the job waits, for example for a dependency, that wait is the problem to report.
     if replaced.len() < MAX_BLOCKED_RUNS || is_suspended(job) || !job.waiting.is_empty() {
         return None;
     }
-    let task = Some(replaced.first()?.find_task_with_log()).filter(|task| !task.is_empty());
-    let mut remedies = Vec::from_iter(task.map(offer_log));
+    let mut remedies = Vec::from_iter(offer_run_log(replaced.first()?));
     remedies.push(advise("If it needs more time, change its schedule or set overlap: skip, and run:", APPLY));
     let title = format!("No run of {} completes", job.name);
     let reason =
@@ -107,17 +119,22 @@ pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
     Some(create_problem(Kind::JobOverdue, &job.name, Severity::Warning, title, &reason, remedies))
 }
 
-/// Returns the time from which the current run of a scheduled job is overdue. That is when it has both
-/// blocked later runs for too long, and taken much longer than the job's completed runs.
+/// Returns the time from which the current run of a scheduled job is overdue. That is when both conditions
+/// hold:
+///
+/// * It has blocked [`MAX_BLOCKED_RUNS`] later runs, or has blocked the next run for [`MAX_BLOCKING_TIME`].
+/// * It has taken [`DURATION_FACTOR`] times as long as the longest completed run.
 pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<Timestamp> {
-    let is_replaced = |overlap: &str| Overlap::from_keyword(overlap) == Some(Overlap::Replace);
-    let schedule =
-        job.schedule().filter(|schedule| !schedule.suspended && !is_replaced(&schedule.overlap))?;
+    // A run blocks nothing if no further run is due, or if the next run replaces it.
+    let schedule = job.schedule().filter(|schedule| {
+        !schedule.suspended && Overlap::from_keyword(&schedule.overlap) != Some(Overlap::Replace)
+    })?;
     // Waiting for a dependency is a separate problem, and not part of the run's duration.
     if !job.waiting.is_empty() {
         return None;
     }
     let run = find_running(job)?;
+    // The time that the run's first task has needed to start does not count.
     let first_task =
         tasks.iter().find(|task| task.id == run.task && task.state() == Some(TaskState::Running));
     let started = first_task.map_or(run.started, |task| task.since);
@@ -142,9 +159,8 @@ pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<Timesta
 pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let since = find_run_deadline(job, tasks).filter(|deadline| *deadline < now)?;
     let run = find_running(job)?;
-    let task = Some(run.find_task_with_log()).filter(|task| !task.is_empty());
-    let mut remedies = Vec::from_iter(task.map(offer_log));
-    // The name of the job means its first task that still runs.
+    let mut remedies = Vec::from_iter(offer_run_log(run));
+    // Given the name of a job, `wharf kill` selects its first task that still runs.
     remedies.push(advise("If it hangs, end it:", format!("wharf kill {}", job.name)));
     let title = format!("A run of {} does not end", job.name);
     let reason =

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use wharf_proto::v1::Problem;
 
-/// Defines the kinds, each with its name and the variant of [`Subject`] for its objects.
+/// Defines the kinds, each with its name and the variant of [`Subject`] for its objects. Problems of the same
+/// severity are displayed in the order of their kinds.
 macro_rules! define_kinds {
     ($($variant:ident: $name:literal, $subject:ident;)*) => {
         /// Kind of a problem. The manual explains each.
@@ -104,9 +105,9 @@ pub enum Subject<'a> {
     Certificate(&'a str),
     /// A volume.
     Volume(&'a str),
-    /// A stack that follows a repository.
+    /// A stack that is deployed from a Git repository.
     Source(&'a str),
-    /// A target of messages.
+    /// A notification channel.
     Target(&'a str),
 }
 
@@ -139,16 +140,18 @@ impl Kind {
             // This is longer than the leader remembers one connection attempt, so an agent that is stopped
             // right after its removal is not listed.
             Kind::NodeRemoved => Duration::from_secs(30),
-            // A single report can have waited in a queue.
+            // A single report of the node's time can be wrong because it has waited in a queue.
             Kind::NodeClockWrong => Duration::from_secs(20),
-            // The errors of the moment in which a node is lost count for 15 seconds.
+            // The loss of a node causes a burst of errors, which stays in the route's short statistics window
+            // for 15 seconds.
             Kind::RouteErrors => Duration::from_secs(25),
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => Duration::from_secs(30),
             // A restart or an upgrade of the registry takes seconds.
             Kind::RegistryUnreachable | Kind::RegistryUnreplicated => Duration::from_secs(30),
             // A new leader first makes the backup that was missed.
             Kind::StateBackupFailing => Duration::from_secs(30),
-            // A slow start is listed earlier, so that it appears as the cause.
+            // This is longer than the minute after which a slow start is listed, so that the slow start
+            // appears as the cause.
             Kind::RouteDown => Duration::from_secs(75),
             _ => Duration::ZERO,
         }

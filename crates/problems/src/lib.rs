@@ -1,5 +1,5 @@
-//! Decides what is wrong in a cluster, why, and what helps. All functions are pure. They read the messages of
-//! the API, so that a client can call them, too, if no leader does.
+//! Decides what is wrong in a cluster, why, and what helps. All functions are pure. Most of them take the
+//! API's message types, so that a client can also call them when there is no leader to do so.
 //!
 //! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`,

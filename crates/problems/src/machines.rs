@@ -1,4 +1,5 @@
-//! Problems of controllers and nodes.
+//! Problems of controllers and nodes. A problem has remedies, which are lines of advice with a shell command.
+//! Its field `planned` names ordinary work that explains it, such as an upgrade, and suppresses its alert.
 
 use std::collections::BTreeSet;
 
@@ -40,6 +41,7 @@ pub fn describe_lost_leader() -> Problem {
 #[must_use]
 pub fn find_controller_problems(controllers: &[Controller]) -> Vec<Problem> {
     let versions = controllers.iter().map(|controller| &controller.version);
+    // Controllers with different versions mean that an upgrade is in progress, which restarts each of them.
     let is_upgrade = versions.filter(|version| !version.is_empty()).collect::<BTreeSet<_>>().len() > 1;
     controllers.iter().filter_map(|controller| find_controller_problem(controller, is_upgrade)).collect()
 }
@@ -47,15 +49,24 @@ pub fn find_controller_problems(controllers: &[Controller]) -> Vec<Problem> {
 fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<Problem> {
     let Controller { name, message, address, .. } = controller;
     if controller.reachable {
+        // A reachable controller describes its own trouble in `message`.
+        if message.is_empty() {
+            return None;
+        }
         let (title, command) = match (controller.has_full_disk, controller.has_wrong_clock) {
             (true, false) => (format!("The disk of controller {name} is nearly full"), "df -h"),
             (false, true) => (format!("The clock of controller {name} is wrong"), "timedatectl"),
             _ => (format!("Controller {name} has a problem"), "df -h; timedatectl"),
         };
         let remedies = vec![advise("On its machine, check:", command)];
-        return (!message.is_empty()).then(|| {
-            create_problem(Kind::ControllerTroubled, name, Severity::Warning, title, message, remedies)
-        });
+        return Some(create_problem(
+            Kind::ControllerTroubled,
+            name,
+            Severity::Warning,
+            title,
+            message,
+            remedies,
+        ));
     }
     let remedies = vec![
         advise("On its machine, check:", "systemctl status wharf-controller"),
@@ -77,9 +88,10 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
 pub fn find_node_problem(node: &Node) -> Option<Problem> {
     let problem = match node.state()? {
         NodeState::Ready => find_trouble(node)?,
-        // People drain a node before they switch it off.
+        // Users drain a node before they switch it off, so its absence is no problem.
         _ if node.availability() == Some(Availability::Drained) => return None,
-        // It has just joined, and is down if it does not connect soon.
+        // The node has just joined, and has not connected yet. If it does not connect soon, it becomes
+        // `Down`, which is reported.
         NodeState::Unknown if node.since == node.joined => return None,
         state => describe_loss(node, state),
     };
@@ -94,7 +106,7 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
         (Severity::Critical, "is down", advise("If the machine is gone:", format!("wharf node rm {name}")))
     } else {
         let replace = advise("If it is off, replace its tasks now:", format!("wharf node down {name}"));
-        // Nothing replaces its tasks.
+        // The node's tasks are not replaced until it is declared down, so it is critical if it has any.
         (if node.tasks > 0 { Severity::Critical } else { Severity::Warning }, "does not answer", replace)
     };
     let message = if node.message.is_empty() { "its agent is not connected" } else { &node.message };
@@ -108,6 +120,8 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
     Problem { since: node.since, ..create_problem(Kind::NodeLost, name, severity, title, &reason, remedies) }
 }
 
+/// Returns the most important problem of a connected node. In this order: trouble that keeps it from starting
+/// tasks, a published port that is taken, nodes that it does not reach, and limitations of its machine.
 fn find_trouble(node: &Node) -> Option<Problem> {
     let name = &node.name;
     let description = node.description.as_ref()?;
@@ -166,7 +180,7 @@ fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
     create_problem(Kind::NodeTroubled, name, severity, title, &description.trouble, remedies)
 }
 
-/// Returns the problem of a node whose agent reports this about its proxy.
+/// Returns the problem of a node whose agent reports that its proxy fails for this reason.
 #[must_use]
 pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     let remedies = vec![
@@ -180,8 +194,8 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     }
 }
 
-/// Returns the problem of a node with this number of tasks that no other node could run. Every user sees it,
-/// so it names no service.
+/// Returns the problem of a node that the cluster could not do without, because `tasks` of its tasks would
+/// find no other node. All users see this problem, so it names no service.
 #[must_use]
 pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
     let title = format!("The cluster would not survive the loss of {node}");

@@ -1,4 +1,4 @@
-//! Remembers the problems that have ended.
+//! Remembers the latest problems that have ended, by comparing successive lists of the current problems.
 
 use std::collections::{BTreeMap, VecDeque};
 use wharf_cluster::ids::Timestamp;
@@ -10,10 +10,10 @@ use crate::{ProblemList, split_consequences};
 /// Largest number of ended problems that are kept.
 pub const MAX_PAST_PROBLEMS: usize = 200;
 
-/// Problems that have ended, without their consequences.
+/// Problems that have ended. Only root causes are kept, and not the problems that they have caused.
 #[derive(Debug, Default)]
 pub struct PastProblems {
-    /// Last form of each problem that has not ended, by its id.
+    /// Latest version of each problem that has not ended, by its id.
     open: BTreeMap<String, Problem>,
     ended: VecDeque<Problem>,
 }
@@ -27,8 +27,8 @@ impl PastProblems {
         }
         self.ended.truncate(MAX_PAST_PROBLEMS);
         for (problem, _) in split_consequences(&list.problems) {
-            // The details are dropped, because they contain log lines, which a later owner of the stack's
-            // name must not read.
+            // The details are dropped, because they contain log lines. Another user may later create a stack
+            // of the same name, and must not read them.
             let kept = Problem { remedies: Vec::new(), details: Vec::new(), ..problem.clone() };
             self.open.insert(problem.id.clone(), kept);
         }

@@ -97,7 +97,8 @@ pub fn find_logged_task(problem: &Problem) -> Option<&str> {
     problem.remedies.iter().map(|remedy| remedy.task.as_str()).find(|task| !task.is_empty())
 }
 
-/// Formats a duration in the largest unit of which there are at least two.
+/// Formats a duration in the largest unit of which there are at least two: 90 seconds are "90 s", and 150
+/// seconds are "2 min".
 pub(crate) fn format_span(span: Duration) -> String {
     let millis = to_millis(span);
     let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
@@ -118,8 +119,8 @@ pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     }
 }
 
-/// Returns whether a user who sees a problem also gets its `details`. The details of a machine's problem name
-/// the volumes of any stack.
+/// Returns whether a user who sees a problem also gets its `details`. The details of a stack's problem are
+/// log lines. The details of a machine's problem name volumes of all stacks, so they are only for admins.
 #[must_use]
 pub fn may_read_details(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
@@ -128,7 +129,8 @@ pub fn may_read_details(rights: &Rights, problem: &Problem) -> bool {
     }
 }
 
-/// Returns the problems that a user may see. With a stack, these are only its own and their causes.
+/// Returns the problems that a user may see. If `stack` is not empty, it returns only the problems of that
+/// stack and their causes.
 #[must_use]
 pub fn select_problems(problems: &[Problem], rights: &Rights, stack: &str) -> Vec<Problem> {
     let is_wanted = |problem: &Problem| stack.is_empty() || problem.stack == stack;
@@ -149,7 +151,8 @@ pub fn select_problems(problems: &[Problem], rights: &Rights, stack: &str) -> Ve
     selected
 }
 
-/// Returns each problem that has no cause in the list, with its consequences.
+/// Groups problems by their root cause. It returns each root with the problems that name it in `cause`. A
+/// problem is a root unless its cause is a root in the list.
 #[must_use]
 pub fn split_consequences(problems: &[Problem]) -> Vec<(&Problem, Vec<&Problem>)> {
     let ids: BTreeSet<&str> = problems.iter().map(|problem| problem.id.as_str()).collect();

@@ -1,4 +1,7 @@
-//! Problems of the cluster's registry, and their consequences for tasks.
+//! Problems of the cluster's image registry, and their consequences for tasks.
+//!
+//! The registry has a primary replica, which serves clients, and can have standbys, which copy it. A standby
+//! is in sync if it has every acknowledged write.
 
 use wharf_cluster::{model::SSH_LABEL, state::State};
 use wharf_proto::v1::Problem;
@@ -32,17 +35,20 @@ pub fn describe_unreachable_registry(host: &str, error: &str, planned: Option<Wo
     Problem { planned: planned.map(Work::name).unwrap_or_default().to_owned(), ..problem }
 }
 
-/// Returns a problem if a registry should have an in-sync standby, but has none. A registry that never had a
-/// standby is expected to have one only in clusters where `wharf machine add` would start it.
+/// Returns a problem if a registry should have an in-sync standby, but has none. A standby is expected:
+///
+/// * if the registry has had one before, and the cluster has more than one controller;
+/// * otherwise, only in clusters where `wharf machine add` would start one. They have enough controllers for
+///   a failover, and nodes that were set up over SSH.
 #[must_use]
 pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     let roles = state.registry(host)?.roles.as_ref()?;
     let controllers = state.controllers().count();
-    let is_managed = || state.nodes().any(|node| node.labels.contains_key(SSH_LABEL));
+    let is_set_up_over_ssh = || state.nodes().any(|node| node.labels.contains_key(SSH_LABEL));
     let is_expected = if roles.is_replicated {
         controllers > 1
     } else {
-        controllers >= FAILOVER_CONTROLLERS && is_managed()
+        controllers >= FAILOVER_CONTROLLERS && is_set_up_over_ssh()
     };
     if !is_expected || !roles.in_sync.is_empty() {
         return None;
@@ -74,8 +80,8 @@ pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
         && problem.reason.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
 }
 
-/// Replaces the advice about logs and Compose files by the remedies of `cause`, if that is why a task cannot
-/// pull.
+/// If a task cannot pull because of the registry outage `cause`, puts the remedies of the outage first. The
+/// remedies that offer a task's log or a change of the Compose file are removed, because they would not help.
 pub(crate) fn explain_failed_pull(problem: &mut Problem, cause: &Problem) {
     if is_failed_pull(problem, cause) {
         problem.remedies.retain(|remedy| remedy.task.is_empty() && remedy.command != APPLY);

@@ -8,8 +8,8 @@ use crate::{
     problem::{advise, create_problem},
 };
 
-/// Returns the problem of a removed node that tries to connect. It has no `node`, because a new node may have
-/// the name.
+/// Returns the problem of a removed node that tries to connect. The problem's field `node` stays empty,
+/// because a new node may have taken the name.
 #[must_use]
 pub fn describe_removed_node(node: &RemovedNode) -> Problem {
     let title = format!("Node {} was removed, but still tries to connect", node.name);

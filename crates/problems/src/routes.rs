@@ -1,8 +1,14 @@
 //! Problems of HTTP routes: invalid labels, no healthy task, no proxy, and failing requests.
 //!
-//! Failing requests are detected in two ways. A *streak* means that the last few requests have all failed,
-//! which also works for routes with little traffic. The *counts* give the share of failures in a short
-//! ("latest") and a longer window.
+//! A request fails with an *error* (a status from 500 on), or is *unanswered* if the visitor gives up before
+//! the response. Failing requests are detected in two ways:
+//!
+//! * A *streak* means that the last few requests have all failed. This also works for routes with little
+//!   traffic.
+//! * The *counts* give the share of failures in the last 15 seconds (the fields `latest_*`) and in the last 5
+//!   minutes.
+//!
+//! A service is *asleep* if it was scaled to zero while idle, and starts again at the next request.
 
 use std::time::Duration;
 use wharf_cluster::ids::Timestamp;
@@ -21,8 +27,8 @@ use crate::{
 const MIN_FAILURES: u64 = 10;
 /// Smallest share of failed requests in a window that is a problem.
 const MIN_FAILURE_PERCENT: u64 = 10;
-/// Share of failures in percent from which a problem is critical. Below it, requests that the visitor has
-/// abandoned ("unanswered") are ignored, because visitors also leave pages that poll or load slowly.
+/// Share of failures in percent from which a problem is critical. Below it, unanswered requests are ignored,
+/// because visitors also leave working pages that poll or load slowly.
 const MAJORITY_PERCENT: u64 = 50;
 /// Time after its last failure for which a route with occasional errors stays a problem.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -30,13 +36,15 @@ const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Requests of a route at all nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Traffic<'a> {
-    /// Numbers of the last minutes.
+    /// Numbers of requests and failures in the two windows.
     pub counts: &'a RouteRequests,
-    /// Latest results. Older agents report none.
+    /// Times and cause of the latest failures. Older agents report none, so `last_failure` is then 0.
     pub outcomes: &'a RouteOutcomes,
-    /// Time at which the tasks or the version behind the route were last replaced.
+    /// Time at which the tasks or the version behind the route were last replaced, in milliseconds since the
+    /// Unix epoch.
     pub replaced: u64,
-    /// True if its failures are already listed as a problem of their own.
+    /// True if the route's failures were already a problem in the previous list, and had no other problem as
+    /// their cause.
     pub is_listed: bool,
 }
 
@@ -86,24 +94,20 @@ pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
 #[must_use]
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) -> Option<Problem> {
     let Traffic { counts, outcomes, replaced, is_listed } = traffic;
-    // Failures of former tasks begin no problem. A listed problem ends only when a request succeeds.
+    // Failures of tasks that have since been replaced do not start a problem. But a replacement does not end
+    // a listed problem either, because only a successful request proves the repair.
     let failed_before_replacement = outcomes.last_failure > 0 && outcomes.last_failure < replaced;
     if !is_listed && failed_before_replacement {
         return None;
     }
-    let (severity, mut reason) = if outcomes.streak.len() >= FAILURE_STREAK {
+    let has_full_streak = outcomes.streak.len() >= FAILURE_STREAK;
+    let (severity, mut reason) = if has_full_streak {
         let reason = format!("Its last {FAILURE_STREAK} requests have failed, and none has succeeded since.");
         (Severity::Critical, reason)
-    } else {
-        let has_recovered = counts.latest_requests >= MIN_FAILURES
-            || Timestamp(outcomes.last_failure).plus(RECOVERY_TIME) <= now;
-        let has_recent_failures =
-            counts.latest_errors > 0 || counts.latest_unanswered > 0 || !outcomes.streak.is_empty();
-        let is_current = has_recent_failures || (is_listed && !has_recovered);
-        if !is_current {
-            return None;
-        }
+    } else if is_still_failing(traffic, now) {
         judge_counts(counts)?
+    } else {
+        return None;
     };
     let service = &route.service;
     let mut remedies = vec![advise("Read the log of its tasks:", format!("wharf logs --tail 50 {service}"))];
@@ -122,18 +126,30 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
     } else if (outcomes.is_unanswered || !outcomes.cause.is_empty()) && !route.asleep {
         remedies.push(offer_restart("If its program hangs:", service));
     }
-    if outcomes.streak.len() >= FAILURE_STREAK {
+    if has_full_streak {
         if route.asleep || outcomes.last_failure < replaced {
             reason += " These tasks no longer run, but nobody has visited it since.";
         }
         let visit = |url: &String| {
             advise("After a repair, a successful request ends this problem:", format!("curl -I '{url}'"))
         };
-        // People copy the command into a shell.
+        // Users copy the command into a shell, so the URL must contain no quote and no wildcard.
         remedies.extend(route.urls.iter().find(|url| !url.contains(['\'', '*'])).map(visit));
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
+}
+
+/// Returns whether a route's failures are current, so that old failures in the long window are not reported.
+fn is_still_failing(Traffic { counts, outcomes, is_listed, .. }: Traffic<'_>, now: Timestamp) -> bool {
+    if counts.latest_errors > 0 || counts.latest_unanswered > 0 || !outcomes.streak.is_empty() {
+        return true;
+    }
+    // A listed problem should not flap between occasional errors. So it ends only after enough successful
+    // requests in the short window, or after some time without failures.
+    let has_recovered =
+        counts.latest_requests >= MIN_FAILURES || Timestamp(outcomes.last_failure).plus(RECOVERY_TIME) <= now;
+    is_listed && !has_recovered
 }
 
 /// Returns the severity and the reason if many requests have failed, in the short window or else in the long
@@ -145,9 +161,10 @@ fn judge_counts(counts: &RouteRequests) -> Option<(Severity, String)> {
 
 fn judge_window(requests: u64, errors: u64, unanswered: u64) -> Option<(Severity, String)> {
     let find_percent = |part: u64| part.saturating_mul(100).checked_div(requests);
-    let failures = errors.saturating_add(unanswered);
-    let (severity, failures) = if find_percent(failures)? >= MAJORITY_PERCENT {
-        (Severity::Critical, failures)
+    let errors_and_unanswered = errors.saturating_add(unanswered);
+    // Unanswered requests count as failures only if most requests fail; see `MAJORITY_PERCENT`.
+    let (severity, failures) = if find_percent(errors_and_unanswered)? >= MAJORITY_PERCENT {
+        (Severity::Critical, errors_and_unanswered)
     } else {
         (Severity::Warning, errors)
     };

@@ -4,6 +4,17 @@
 //! importance, and each `find_*` detector returns `None` if its condition does not hold. Some conditions
 //! begin or end merely because time passes, so [`find_next_deadline`] returns when a service must be examined
 //! again.
+//!
+//! A problem has *remedies*: lines of advice with a shell command, which `advise` and the `offer_*` functions
+//! create. These fields of the API's `Service` are used throughout:
+//!
+//! * `finished`: the number of slots whose task has completed and is not restarted; `completed`: the
+//!   completed slots of a job
+//! * `given_up`: the ids of the tasks that are not replaced, because the restart policy allows no further
+//!   attempt
+//! * `waiting`: what the service waits for, such as a dependency; empty if it does not wait
+//!
+//! Standalone containers appear as services of the stack [`RUN_STACK`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,14 +39,14 @@ use crate::{
     },
 };
 
-/// Time that a start may take, and shortest time that a task must run before the failures of its predecessors
-/// are forgotten.
+/// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
+/// task must run before the failures of its predecessors are forgotten.
 pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
 const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// Time after the planned end of a canary at which it is reported as waiting for a decision.
+/// Time after the planned end of a canary phase at which the update is reported as waiting for a decision.
 const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the services that may have a problem, so that a client needs to fetch only their tasks. A task in
@@ -51,15 +62,15 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: Times
     let services_with_ended_tasks: BTreeSet<&str> =
         events.iter().filter(is_recent_end).map(|event| event.service.as_str()).collect();
     let is_suspect = |service: &&Service| {
-        service.running + service.finished.max(service.completed) < service.desired
-            || (service.finished > 0 && !format_ports(service).is_empty())
-            || services_with_ended_tasks.contains(&*service.name)
+        let lacks_tasks = service.running + service.finished.max(service.completed) < service.desired;
+        let may_be_ended_server = || service.finished > 0 && !format_ports(service).is_empty();
+        lacks_tasks || may_be_ended_server() || services_with_ended_tasks.contains(&*service.name)
     };
     services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()
 }
 
-/// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that
-/// are settled.
+/// Returns the most important problem of a service. `tasks` must include the ended tasks, but may omit the
+/// slots that cannot explain a problem (see `is_settled`).
 #[must_use]
 pub fn find_service_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     if service.removing {
@@ -84,7 +95,8 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     }
     let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
-    // Restarts would only turn a program that ends at once into a crash loop.
+    // `restart: always` is only advised for a program that has run for a while. For a program that exits at
+    // once, it would cause a crash loop.
     let has_run_for_a_while =
         task.started.is_some_and(|started| Timestamp(started).plus(SETTLING_TIME) < Timestamp(task.since));
     let change = if has_run_for_a_while {
@@ -102,8 +114,10 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     Some(add_service(service, Problem { since: task.since, ..problem }))
 }
 
+/// Sets the service and the stack of a problem.
 fn add_service(service: &Service, problem: Problem) -> Problem {
-    // Older controllers name no owner.
+    // `owner` is the stack whose roles apply. It differs from `stack` for some standalone containers, and
+    // older controllers leave it empty.
     let stack = if service.owner.is_empty() { &service.stack } else { &service.owner };
     Problem { stack: stack.clone(), service: service.name.clone(), ..problem }
 }
@@ -122,6 +136,7 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
         return problem;
     };
     problem.reason = format!("{reason}. Its memory limit is {}.", format_bytes(limit));
+    // A standalone container has no Compose file to change.
     if service.stack != RUN_STACK {
         problem.remedies.retain(|remedy| remedy.command != APPLY);
         problem.remedies.push(advise("Raise deploy.resources.limits.memory or mem_limit, and run:", APPLY));
@@ -135,7 +150,7 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
 pub fn find_next_deadline(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Timestamp> {
     let task_deadlines = tasks.iter().flat_map(|task| {
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
-        [Timestamp(task.since).plus(find_start_time(service)), Timestamp(finished).plus(SETTLING_TIME)]
+        [Timestamp(task.since).plus(find_start_timeout(service)), Timestamp(finished).plus(SETTLING_TIME)]
     });
     let all = task_deadlines
         .chain(find_open_rollback(service).map(|(_, until)| until))
@@ -144,16 +159,18 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: Timestamp) -> 
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
         .chain([find_wait_start(service, tasks).plus(SETTLING_TIME)]);
+    // Most detectors test `deadline < now`, so their result changes one millisecond after the deadline.
     all.filter(|time| *time >= now).min().map(|time| time.plus_millis(1))
 }
 
 fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
-    let mut problem = find_paused_update(service, tasks)
+    let problem = find_paused_update(service, tasks)
         .or_else(|| find_missing_node(service))
         .or_else(|| find_replaced_runs(service))
-        // A run that hangs is more urgent than the failure of an earlier one.
         .or_else(|| {
-            find_failed_run(service).map(|failed| find_overdue_run(service, tasks, now).unwrap_or(failed))
+            let failed_run = find_failed_run(service)?;
+            // A job's run that hangs is more urgent than the failure of an earlier run.
+            Some(find_overdue_run(service, tasks, now).unwrap_or(failed_run))
         })
         .or_else(|| find_interrupted_run(service, now))
         .or_else(|| find_interruption(service, tasks))
@@ -163,24 +180,32 @@ fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pro
         .or_else(|| find_waiting_canary(service, now))
         .or_else(|| find_long_wait(service, tasks, now))
         .or_else(|| find_automatic_rollback(service, now))?;
-    let Some(rollout) = &service.rollout else { return Some(problem) };
+    Some(explain_rollout(service, problem))
+}
+
+/// Adapts a problem to an unfinished rollout: it offers a rollback, and marks a harmless delay as planned
+/// work, for which no alert is sent.
+fn explain_rollout(service: &Service, mut problem: Problem) -> Problem {
+    let Some(rollout) = &service.rollout else { return problem };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused)) {
         problem
             .remedies
             .insert(0, offer_rollback("Return to the previous version:", &service.name, rollout.from));
     }
-    // An update that leaves no task running is an outage, and nobody may be watching it.
+    // A delay is only harmless while some task still runs. Otherwise, the update is an outage, which needs an
+    // alert because nobody may be watching.
     let is_harmless =
         matches!(problem.kind(), Some(Kind::SlowStart | Kind::ServiceWaiting)) && service.running > 0;
     if is_harmless && rollout.state().is_some_and(RolloutState::is_active) {
         Work::Rollout.name().clone_into(&mut problem.planned);
     }
-    Some(problem)
+    problem
 }
 
-/// Returns a problem that is critical if the service has too few tasks.
+/// Creates a problem that is critical if the service has too few tasks, and otherwise a warning.
 fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies: Vec<Remedy>) -> Problem {
-    // A service that sleeps or has completed works, too. A global service without a node desires no task.
+    // A service that was scaled to zero or has completed counts as working. A global service for which no
+    // node qualifies also desires zero tasks, so it needs a separate test.
     let lacks_any_node = service.unplaceable && service.running == 0;
     let is_working = service.running + service.finished >= service.desired && !lacks_any_node;
     create_problem(
@@ -197,10 +222,12 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let rollout = service.rollout.as_ref().filter(|rollout| {
         matches!(rollout.state(), Some(RolloutState::Paused | RolloutState::RollbackPaused))
     })?;
-    // A service that was scaled to zero while idle has no task left, so the logs of all its tasks are
-    // offered.
-    let log =
-        find_last_end(service, tasks).map_or_else(|| Some(offer_all_logs(&service.name)), offer_any_log);
+    let log = match find_last_failure(service, tasks) {
+        Some(task) => offer_log_if_started(task),
+        // A service that was scaled to zero while idle has no task left, so the logs of its removed tasks are
+        // offered.
+        None => Some(offer_all_logs(&service.name)),
+    };
     let mut remedies = Vec::from_iter(log);
     remedies.push(advise("Or correct the Compose file, and run:", APPLY));
     let title = format!("The update of {} has stopped", service.name);
@@ -228,7 +255,10 @@ fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
     })
 }
 
+/// Finds a service for whose current template the scheduler finds no node.
 fn find_missing_node(service: &Service) -> Option<Problem> {
+    // Tasks that wait for a dependency have no node either, but `find_long_wait` reports that. `is_wait`
+    // remains true for a moment after `waiting` is cleared.
     if service.is_wait() || !service.waiting.is_empty() {
         return None;
     }
@@ -244,6 +274,7 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
 /// still needs a node. The latter matters for a job's run or a waking service, which begin long after the
 /// last change.
 fn find_wait_start(service: &Service, tasks: &[Task]) -> Timestamp {
+    // Tasks without a node are ignored if a newer task has got a node.
     let last_placed = tasks.iter().filter(|task| !task.node.is_empty()).map(|task| task.created).max();
     let unplaced = tasks.iter().filter(|task| task.node.is_empty() && Some(task.created) >= last_placed);
     Timestamp(service.updated.max(unplaced.map(|task| task.created).min().unwrap_or(0)))
@@ -257,10 +288,10 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: Timestamp) -> Option<P
         let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
         let title = format!("{name} is still waiting");
         let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
-        let suspects = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
+        let possible_causes = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
         let problem =
             create_problem(Kind::ServiceWaiting, name, Severity::Warning, title, &service.waiting, remedies);
-        Problem { dependencies: suspects, ..problem }
+        Problem { dependencies: possible_causes, ..problem }
     })
 }
 
@@ -269,7 +300,7 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: Timestamp) -> Option<P
 fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let task = tasks.iter().find(|task| service.given_up.contains(&task.id) && !has_ended_by_itself(task))?;
     let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
-    let remedies = offer_any_log(task).into_iter().chain([restart]).collect();
+    let remedies = offer_log_if_started(task).into_iter().chain([restart]).collect();
     let title = format!("{} was interrupted, and is not started again", task.name);
     let problem = create_problem(
         Kind::ServiceFailing,
@@ -284,15 +315,17 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
 
 /// Finds a service that is in a crash loop, or that has used up its restarts.
 fn find_failures(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
+    // If a job with separate runs gives up, `find_failed_run` reports that as a failed run.
     let has_given_up = !service.given_up.is_empty() && !service.has_runs();
     if !has_given_up && list_crash_loop_ends(service, tasks).into_iter().all(|end| end < now) {
         return None;
     }
-    // During a canary, the failed task may have an older version.
-    let last = find_last_end(service, tasks)
+    // `find_last_failure` considers only the current template. During a canary phase, the failed task may
+    // have an older template, so `given_up` is searched, too.
+    let last = find_last_failure(service, tasks)
         .or_else(|| tasks.iter().find(|task| service.given_up.contains(&task.id)));
     let reason = last.map_or_else(|| "Its tasks end soon after their start.".to_owned(), describe_end);
-    let mut remedies: Vec<Remedy> = last.and_then(offer_any_log).into_iter().collect();
+    let mut remedies: Vec<Remedy> = last.and_then(offer_log_if_started).into_iter().collect();
     if has_given_up {
         remedies.push(offer_restart("Start it again:", &service.name));
     }
@@ -304,8 +337,8 @@ fn find_failures(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pr
     Some(Problem { since: last.map_or(0, |task| task.since), ..problem })
 }
 
-/// Returns the time that a task may spend in one state before it runs.
-fn find_start_time(service: &Service) -> Duration {
+/// Returns how long a starting task may remain in one state before its start is reported as slow.
+fn find_start_timeout(service: &Service) -> Duration {
     let check = service
         .spec
         .as_ref()
@@ -319,7 +352,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<
             task.state().is_some_and(|state| (TaskState::Assigned..TaskState::Running).contains(&state));
         is_on_its_way
             && task.desired() == Some(DesiredState::Running)
-            && Timestamp(task.since).plus(find_start_time(service)) < now
+            && Timestamp(task.since).plus(find_start_timeout(service)) < now
     })?;
     let detail = match &*task.message {
         "" if task.state() == Some(TaskState::Starting) => {
@@ -329,7 +362,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<
         message => format!(": {message}"),
     };
     let details = advise("For details:", format!("wharf describe task {}", task.name));
-    let remedies = offer_any_log(task).into_iter().chain([details]).collect();
+    let remedies = offer_log_if_started(task).into_iter().chain([details]).collect();
     let title = format!("{} needs over a minute to start", service.name);
     let reason = format!("{} is {} on {}{detail}", task.name, task.state, task.node);
     let problem = create_problem(Kind::SlowStart, &service.name, Severity::Warning, title, &reason, remedies);
@@ -356,8 +389,8 @@ fn find_automatic_rollback(service: &Service, now: Timestamp) -> Option<Problem>
     })
 }
 
-/// Returns the task of the current version that has last ended by itself.
-fn find_last_end<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
+/// Returns the task with the current template that has failed most recently.
+fn find_last_failure<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
     tasks
         .iter()
         .filter(|task| has_failed(service, task) && task.template == service.template)
@@ -375,8 +408,8 @@ fn describe_end(task: &Task) -> String {
     format!("{} on {}: {reason}", task.name, task.node)
 }
 
-/// Offers the log of a task that has had a container.
-fn offer_any_log(task: &Task) -> Option<Remedy> {
+/// Offers the log of a task, unless it never had a container. Task states are ordered by their progress.
+fn offer_log_if_started(task: &Task) -> Option<Remedy> {
     (task.state() >= Some(TaskState::Starting) && task.state() != Some(TaskState::Rejected))
         .then(|| offer_log(&task.id))
 }

@@ -5,6 +5,11 @@
 //! * The writer is lost, but the failover waits, for example because it would lose more writes than
 //!   `max_loss` allows.
 //! * A failover has happened recently, and may have lost writes.
+//!
+//! Volumes that fail over together form a *unit*, and share one replicated record. The record's `order` names
+//! the writer and the standby. Its `delay` is only present while the copy is too old, and `delay.loss` only
+//! if a failover would exceed `max_loss`. `Unit::check_switch` returns the standby's node if that could take
+//! over, and otherwise the obstacle.
 
 use std::time::Duration;
 
@@ -29,10 +34,12 @@ const FAILOVER_TIME: Duration = Duration::from_secs(3600);
 pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> Vec<Problem> {
     let recent =
         volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME));
-    let home = volume.nodes.keys().next().map(|id| state.node(*id));
-    let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
+    // A volume has no writer before its first use. A writer that was removed from the cluster is lost, too.
+    let writer = volume.nodes.keys().next();
+    let is_writer_lost =
+        writer.is_some_and(|id| state.node(*id).is_none_or(|node| node.status.state == NodeState::Down));
     let current_problem =
-        if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
+        if is_writer_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
     let problems = recent.map(|failover| describe_failover(state, volume, failover)).chain(current_problem);
     let stack = volume.stack.as_deref().unwrap_or_default();
     problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
@@ -71,7 +78,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         LEASE.as_secs()
     );
     let title = format!("Volume {name} has failed over from {from} to {to}");
-    // Each failover has an id of its own, so that it gets its own message.
+    // The snapshot's name makes the problem's id unique, so that each failover causes its own notification.
     let subject = format!("{name}/{snapshot}");
     let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, vec![remedy]);
     Problem { since: failover.at.0, ..problem }
@@ -90,13 +97,16 @@ pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
     }
 }
 
-/// Replaces the advice for a service that finds no node, if the standby of its volume is taking over.
+/// Replaces the reason and the remedies of a service that finds no node, if the standby of its volume `name`
+/// is taking over.
 pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
     let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else { return };
     let Some(unit) = state.find_standby_unit(&record.order.unit) else { return };
-    let is_refused = !record.is_forced && record.delay.as_ref().is_some_and(|delay| delay.loss.is_some());
+    // A user can force the failover, which accepts any loss.
+    let is_blocked_by_max_loss =
+        !record.is_forced && record.delay.as_ref().is_some_and(|delay| delay.loss.is_some());
     if let Ok(standby) = unit.check_switch(state)
-        && !is_refused
+        && !is_blocked_by_max_loss
     {
         problem.reason = format!(
             "Volume {name} is failing over to {}. The task starts there when the lease of its present node has ended.",
@@ -106,6 +116,7 @@ pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
     }
 }
 
+/// Returns a problem if a volume whose writer is lost does not fail over by itself.
 fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
     let name = &volume.name;
@@ -146,6 +157,7 @@ fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem>
     if let Some(obstacle) = state.explain_missing_standby(volume) {
         return Some(create(format!("Volume {name} has no standby"), &obstacle.0));
     }
+    // The lag is not reported while the writer is being changed.
     let record = volume.standby.as_ref().filter(|record| record.order.phase == StandbyPhase::Steady)?;
     let delay = record.delay.as_ref()?;
     let age =

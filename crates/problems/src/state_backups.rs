@@ -1,4 +1,4 @@
-//! Problem of the backups of the cluster's state.
+//! Reports a failed or overdue backup of the controllers' replicated state.
 
 use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, ids::Timestamp, model::ClusterRepository};
 use wharf_proto::v1::Problem;

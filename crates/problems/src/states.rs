@@ -44,22 +44,27 @@ pub fn find_tone(problem: &Problem) -> Tone {
 /// Returns the state of a service. The first matching case applies.
 #[must_use]
 pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
-    let worst = problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
-    match (worst, service.rollout.as_ref().and_then(Rollout::state)) {
+    let worst_problem =
+        problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
+    // `finished` counts the slots whose task has completed and is not restarted. `completed` counts the
+    // completed slots of a job.
+    let ended_slots = service.finished.max(service.completed);
+    let is_standalone_container = service.stack == RUN_STACK;
+    match (worst_problem, service.rollout.as_ref().and_then(Rollout::state)) {
         _ if service.removing => (Tone::Busy, "removing"),
         (Some(Tone::Bad), _) => (Tone::Bad, "failing"),
         (Some(tone), _) => (tone, "needs attention"),
         (_, Some(RolloutState::Updating)) => (Tone::Busy, "updating"),
         (_, Some(RolloutState::RollingBack)) => (Tone::Busy, "rolling back"),
         _ if !service.waiting.is_empty() => (Tone::Busy, "waiting"),
+        // The service was scaled to zero while idle, and starts again at the next request.
         _ if service.activity() == Some(Activity::Asleep) => (Tone::Quiet, "asleep"),
         _ if service.desired == 0 && service.running == 0 => {
             (Tone::Quiet, if service.is_job() { "idle" } else { "stopped" })
         }
-        _ if service.running == 0 && service.finished.max(service.completed) >= service.desired => {
-            (Tone::Quiet, "done")
-        }
-        _ if service.running == 0 && service.stack == RUN_STACK => (Tone::Quiet, "stopped"),
+        _ if service.running == 0 && ended_slots >= service.desired => (Tone::Quiet, "done"),
+        _ if service.running == 0 && is_standalone_container => (Tone::Quiet, "stopped"),
+        // Some tasks count as running, but their nodes do not answer.
         _ if service.unconfirmed > 0 => (Tone::Warning, "unknown"),
         _ if service.running > service.desired => (Tone::Busy, "scaling"),
         _ if service.running + service.finished >= service.desired
@@ -71,8 +76,8 @@ pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static
     }
 }
 
-/// Returns the state of the stack's service that needs most attention. Backups, certificates and sources
-/// count, too.
+/// Returns the state of the stack's service that needs most attention. Problems that belong to the stack but
+/// to no service count, too, such as those of backups, certificates and Git deployments.
 pub fn judge_stack<'a>(
     name: &str,
     services: impl Iterator<Item = &'a Service>,

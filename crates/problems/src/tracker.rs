@@ -4,7 +4,8 @@
 //! [`ProblemTracker::record`]. [`ProblemTracker::compile`] then adds what depends on other problems and on
 //! time:
 //!
-//! * It links each problem to its root cause.
+//! * It links each problem to its root cause, such as a lost node. The linked problem is then a
+//!   *consequence*.
 //! * It remembers when each problem began.
 //! * It debounces: a problem is listed only after the delay of its kind.
 //!
@@ -25,10 +26,11 @@ use crate::{
     registries::explain_failed_pull,
 };
 
-/// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has
-/// returned.
+/// Time for which a consequence stays linked to a cause that has ended. For example, tasks need a while to
+/// start after their node has returned, and should not become problems of their own meanwhile.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
-/// Longest time for which planned work explains a problem.
+/// Longest time for which planned work, such as a drain, explains a problem. After it, the problem's field
+/// `planned` is cleared, so that an alert is sent.
 const PLANNED_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// Problems of a cluster at one moment.
@@ -58,18 +60,20 @@ impl ProblemList {
 #[derive(Debug)]
 pub struct ProblemTracker<Part> {
     found: BTreeMap<Part, Vec<Problem>>,
-    /// By the id of the problem.
+    /// History of each current problem, by its id.
     tracked: BTreeMap<String, Tracked>,
-    /// Time from which the list may differ from the last one.
+    /// Time from which the list may differ from the last compiled list. `Timestamp(0)` means at once, and
+    /// `None` means not until other problems are recorded.
     next_change: Option<Timestamp>,
 }
 
 /// What is known about a problem from earlier lists.
 #[derive(Debug)]
 struct Tracked {
+    /// Time at which the problem began.
     since: Timestamp,
     /// Time from which it is listed.
-    listed: Timestamp,
+    listed_from: Timestamp,
     /// Id of the root cause.
     cause: Option<String>,
     /// Time at which the cause was first missing.
@@ -106,7 +110,7 @@ impl<Part: Ord> ProblemTracker<Part> {
     #[must_use]
     pub fn is_listed_alone(&self, kind: Kind, name: &str, now: Timestamp) -> bool {
         let tracked = self.tracked.get(&kind.create_id(name));
-        tracked.is_some_and(|tracked| tracked.listed <= now && tracked.cause.is_none())
+        tracked.is_some_and(|tracked| tracked.listed_from <= now && tracked.cause.is_none())
     }
 
     /// Returns whether [`ProblemTracker::compile`] may return another list than the last time.
@@ -117,17 +121,10 @@ impl<Part: Ord> ProblemTracker<Part> {
 
     /// Returns the current list. The caller sets its fields `is_complete` and `has_measurements`.
     pub fn compile(&mut self, now: Timestamp) -> ProblemList {
-        let mut by_id = ProblemsById::new();
-        for problem in self.found.values().flatten() {
-            // Ids can repeat, because a host name can have one certificate from each issuer. A critical
-            // problem wins.
-            let kept_problem = by_id.entry(&problem.id).or_insert(problem);
-            if problem.severity() == Severity::Critical {
-                *kept_problem = problem;
-            }
-        }
+        let by_id = index_by_id(self.found.values().flatten());
         self.tracked.retain(|id, _| by_id.contains_key(id.as_str()));
         let causes = CauseFinder::new(&by_id);
+        // Times at which the list changes even if no new problems are recorded.
         let mut deadlines = Vec::new();
         let mut problems = Vec::new();
         for found in by_id.values().copied() {
@@ -143,7 +140,7 @@ impl<Part: Ord> ProblemTracker<Part> {
             if tracked.since.plus(PLANNED_TIME) <= now {
                 problem.planned.clear();
             }
-            deadlines.extend([tracked.listed, tracked.since.plus(PLANNED_TIME)]);
+            deadlines.extend([tracked.listed_from, tracked.since.plus(PLANNED_TIME)]);
             deadlines.extend(tracked.cause_ended.map(|end| end.plus(RECOVERY_TIME)));
             problems.push(problem);
         }
@@ -157,26 +154,41 @@ impl<Part: Ord> ProblemTracker<Part> {
     /// is, and not before.
     fn keep_listed(&mut self, mut problems: Vec<Problem>, now: Timestamp) -> Vec<Problem> {
         problems.retain(|problem| {
-            let cause_listed = self.tracked.get(&problem.cause).map(|cause| cause.listed);
+            let cause_listed = self.tracked.get(&problem.cause).map(|cause| cause.listed_from);
             let Some(tracked) = self.tracked.get_mut(&problem.id) else { return false };
             match cause_listed {
                 // The cause is listed, so the consequence skips the rest of its own delay.
-                Some(time) if time <= now => tracked.listed = tracked.listed.min(now),
+                Some(time) if time <= now => tracked.listed_from = tracked.listed_from.min(now),
                 // The cause is not listed yet, so a consequence that was not listed before waits for it.
-                Some(time) if tracked.listed >= now => tracked.listed = tracked.listed.max(time),
+                Some(time) if tracked.listed_from >= now => {
+                    tracked.listed_from = tracked.listed_from.max(time);
+                }
                 _ => {}
             }
-            tracked.listed <= now
+            tracked.listed_from <= now
         });
         problems
     }
+}
+
+/// Indexes problems by their ids. Ids can repeat, because a host name can have one certificate from each
+/// issuer. A critical problem then wins.
+fn index_by_id<'a>(problems: impl Iterator<Item = &'a Problem>) -> ProblemsById<'a> {
+    let mut by_id = ProblemsById::new();
+    for problem in problems {
+        let kept_problem = by_id.entry(&problem.id).or_insert(problem);
+        if problem.severity() == Severity::Critical {
+            *kept_problem = problem;
+        }
+    }
+    by_id
 }
 
 impl Tracked {
     fn begin(problem: &Problem, now: Timestamp) -> Self {
         Tracked {
             since: if problem.since == 0 { now } else { Timestamp(problem.since).min(now) },
-            listed: now.plus(problem.kind().map_or(Duration::ZERO, Kind::delay)),
+            listed_from: now.plus(problem.kind().map_or(Duration::ZERO, Kind::delay)),
             cause: None,
             cause_ended: None,
         }
@@ -187,9 +199,12 @@ impl Tracked {
         if let Some(root) = root {
             self.cause = Some(root.id.clone());
             self.cause_ended = None;
-        } else if self.cause.is_some() && self.cause_ended.get_or_insert(now).plus(RECOVERY_TIME) <= now {
-            self.cause = None;
-            self.cause_ended = None;
+        } else if self.cause.is_some() {
+            let cause_ended = *self.cause_ended.get_or_insert(now);
+            if cause_ended.plus(RECOVERY_TIME) <= now {
+                self.cause = None;
+                self.cause_ended = None;
+            }
         }
     }
 }
@@ -211,15 +226,16 @@ pub fn list_at_once(found: &[Problem]) -> Vec<Problem> {
 fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
     let mut groups: Vec<Vec<Problem>> = Vec::new();
     for (root, consequences) in crate::split_consequences(problems) {
-        let mut first = root.clone();
+        let mut cause = root.clone();
         if consequences.iter().any(|problem| problem.severity() == Severity::Critical) {
-            Severity::Critical.name().clone_into(&mut first.severity);
+            Severity::Critical.name().clone_into(&mut cause.severity);
         }
-        // Only the cause gets a message, so the cause has to name the volumes of a full disk.
+        // Notifications are only sent about the cause. So it takes over the details of a full disk, which
+        // name the largest volumes.
         let disk_problems = consequences.iter().filter(|problem| problem.kind() == Some(Kind::DiskFilling));
-        first.details.extend(disk_problems.flat_map(|problem| problem.details.iter().cloned()));
+        cause.details.extend(disk_problems.flat_map(|problem| problem.details.iter().cloned()));
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
-        groups.push([first].into_iter().chain(consequences.into_iter().map(inherit)).collect());
+        groups.push([cause].into_iter().chain(consequences.into_iter().map(inherit)).collect());
     }
     groups.sort_by_cached_key(|group| (Reverse(group[0].severity()), group[0].kind()));
     groups.into_iter().flatten().collect()

@@ -11,7 +11,7 @@ use wharf_proto::v1::Problem;
 
 use crate::problem::{advise, offer_rollback};
 
-/// Time for which a completed update is a suspect.
+/// Time after its completion for which an update is suspected of causing the service's problems.
 const SUSPECT_TIME: Duration = Duration::from_secs(3600);
 
 /// Adds a remedy that reverts the service's last update, if that has completed within the last hour. The
@@ -24,8 +24,8 @@ pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, n
     else {
         return;
     };
-    // `wharf restart` also causes a rollout, whose template differs only in `restarted`. Reverting that would
-    // not help.
+    // `wharf restart` also causes a rollout, whose template differs only in the counter `restarted`.
+    // Reverting that would not help, so the templates are compared without the counter.
     let previous = service.templates.get(&update.from).map(|template| {
         let mut previous = (*template.spec).clone();
         previous.restarted = service.spec.template.restarted;
@@ -35,8 +35,12 @@ pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, n
         return;
     }
     let stack = &service.name.stack;
-    let deployment = state.sources().find_map(|source| source.stacks.get(stack)?.running.as_ref());
-    problem.remedies.push(match deployment.filter(|deployment| deployment.applied >= Some(update.started)) {
+    // If the update came from a Git repository (a source), the user should revert the commit there instead.
+    let git_deployment = state
+        .sources()
+        .find_map(|source| source.stacks.get(stack)?.running.as_ref())
+        .filter(|deployment| deployment.applied.is_some_and(|applied| applied >= update.started));
+    problem.remedies.push(match git_deployment {
         Some(deployment) => advise(
             &format!(
                 "If it began with commit {}, revert that. For its changes:",
