@@ -1,4 +1,9 @@
-//! Middlewares: what they do with a request, and then in the opposite order with its response.
+//! Runs the middlewares of a route: first in order for the request, and then in reverse order for the
+//! response.
+//!
+//! A [`Step`] is the configuration of a middleware, as the agent sends it. An [`Action`] is a compiled step
+//! with its state. A middleware can end a request early, with its own response or with a `Refusal`, which
+//! becomes an error page. Only the middlewares that the request has passed then see that response.
 
 mod basic_auth;
 mod compress;
@@ -34,7 +39,7 @@ use rewrite::Rewrite;
 type Outcome = Result<Option<Response<ResponseBody>>, Refusal>;
 type Headers = Vec<(HeaderName, HeaderValue)>;
 
-/// A [`Step`] with its state.
+/// A compiled [`Step`] with its state.
 pub(crate) enum Action {
     Rewrite(Rewrite),
     BasicAuth(BasicAuth),
@@ -54,13 +59,14 @@ pub(crate) enum Action {
 /// Details of a request that middlewares need for its response.
 #[derive(Default)]
 pub(crate) struct ResponseContext {
-    /// Number of actions that the request has passed.
+    /// Number of actions that the request has passed. Only these are applied to the response.
     passed: usize,
     accepts_gzip: bool,
-    /// Value of the header `Origin`.
-    page: Option<HeaderValue>,
+    /// Value of the request's header `Origin`, for CORS.
+    cors_origin: Option<HeaderValue>,
+    /// `Set-Cookie` values from `forwardauth` services, which are added to the response.
     cookies: Vec<HeaderValue>,
-    /// The request as it has passed each action for error pages.
+    /// Stack with a copy of the request for each `ErrorPages` action that it has passed.
     originals: Vec<OriginalRequest>,
 }
 
@@ -128,9 +134,10 @@ fn set_headers(target: &mut HeaderMap, headers: &Headers) {
     }
 }
 
+/// Applies the middlewares to a request, until one of them answers or refuses it.
 pub(crate) async fn apply_to_request(actions: &[Action], exchange: &mut Exchange<'_>) -> Outcome {
-    exchange.notes.accepts_gzip = compress::accepts_gzip(&exchange.head);
-    exchange.notes.page = exchange.head.headers.get(header::ORIGIN).cloned();
+    exchange.response_context.accepts_gzip = compress::accepts_gzip(&exchange.head);
+    exchange.response_context.cors_origin = exchange.head.headers.get(header::ORIGIN).cloned();
     for action in actions {
         let answer = match action {
             Action::Rewrite(rewrite) => rewrite.apply(exchange)?,
@@ -143,9 +150,12 @@ pub(crate) async fn apply_to_request(actions: &[Action], exchange: &mut Exchange
                     .map_err(|cause| Refusal::new(*status, cause.to_string()))?;
                 None
             }
-            Action::LimitInFlight(limit) => limit.admit(exchange).map(|()| None)?,
+            Action::LimitInFlight(limit) => {
+                limit.admit(exchange)?;
+                None
+            }
             Action::ErrorPages(_) => {
-                exchange.notes.originals.push(OriginalRequest::copy(&exchange.head));
+                exchange.response_context.originals.push(OriginalRequest::copy(&exchange.head));
                 None
             }
             Action::LimitBody(bytes) => {
@@ -161,11 +171,13 @@ pub(crate) async fn apply_to_request(actions: &[Action], exchange: &mut Exchange
         if answer.is_some() {
             return Ok(answer);
         }
-        exchange.notes.passed += 1;
+        exchange.response_context.passed += 1;
     }
     Ok(None)
 }
 
+/// Checks that the client's address is in one of the ranges. With a `depth` of 0, that is the address of the
+/// connection. Otherwise it is an entry of `X-Forwarded-For`, counted from the right: 1 is the last entry.
 fn check_address(ranges: &[IpNet], depth: usize, exchange: &Exchange<'_>) -> Result<()> {
     let address = match depth.checked_sub(1) {
         None => Some(&exchange.record.client().address),
@@ -178,34 +190,35 @@ fn check_address(ranges: &[IpNet], depth: usize, exchange: &Exchange<'_>) -> Res
     }
 }
 
+/// Applies the middlewares that a request has passed to its response, in reverse order.
 pub(crate) async fn apply_to_response(
     actions: &[Action],
-    mut notes: ResponseContext,
+    mut response_context: ResponseContext,
     origin: &Origin,
     response: &mut Response<ResponseBody>,
     record: &mut Record,
 ) {
-    notes
-        .cookies
-        .into_iter()
-        .for_each(|cookie| _ = response.headers_mut().append(header::SET_COOKIE, cookie));
-    for action in actions[..notes.passed].iter().rev() {
+    for cookie in response_context.cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    for action in actions[..response_context.passed].iter().rev() {
         match action {
             Action::SetResponseHeaders(headers) => set_headers(response.headers_mut(), headers),
             Action::RequireHttps(value) if origin.is_https => {
-                drop(response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, value.clone()));
+                response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, value.clone());
             }
             Action::ErrorPages(pages) => {
-                let Some(original) = notes.originals.pop() else { continue };
-                if let Some(page) =
-                    pages.fetch(original, (response.status(), response.headers()), record).await
+                let Some(original) = response_context.originals.pop() else { continue };
+                if let Some(page) = pages.fetch(original, response.status(), response.headers(), record).await
                 {
                     *response = page;
                 }
             }
-            Action::Cors(cors) => cors.add_headers(notes.page.as_ref(), response.headers_mut()),
+            Action::Cors(cors) => {
+                cors.add_headers(response_context.cors_origin.as_ref(), response.headers_mut())
+            }
             Action::Compress { min_bytes, excluded_types } => {
-                compress::apply(response, notes.accepts_gzip, *min_bytes, excluded_types);
+                compress::apply(response, response_context.accepts_gzip, *min_bytes, excluded_types);
             }
             _ => {}
         }

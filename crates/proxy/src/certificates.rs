@@ -1,4 +1,6 @@
-//! Chooses the certificate for a connection, and has the answers to the challenges of ACME.
+//! Stores the TLS certificates, and chooses one for each connection by the host name that the client sends
+//! (SNI). It also stores the answers to the ACME challenges HTTP-01 and TLS-ALPN-01, with which a CA
+//! validates a host name.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::UNIX_EPOCH};
 
@@ -13,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
 use wharf_routes::control::{Certificate, Challenge};
 
-/// Name of the protocol with which an authority asks for the answer to TLS-ALPN-01.
+/// ALPN protocol with which a CA asks for the answer to a TLS-ALPN-01 challenge.
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Returns the settings for TLS: versions 1.2 and 1.3, with the ciphers of Mozilla's "intermediate" profile.
@@ -31,18 +33,22 @@ pub(crate) fn complete_config(mut config: ServerConfig) -> Result<Arc<ServerConf
     Ok(Arc::new(config))
 }
 
-/// Certificates and answers.
+/// Certificates, and answers to ACME challenges.
 #[derive(Default)]
 pub(crate) struct Certificates(RwLock<Index>);
 
 #[derive(Default)]
 struct Index {
+    /// Parsed certificates by id, so that an update does not parse them again.
     by_id: HashMap<String, Arc<CertifiedKey>>,
-    /// By each of their names and wildcards. The fallback has the empty name.
+    /// Certificates by each of their names and wildcards. The fallback certificate is stored under the empty
+    /// name.
     by_name: HashMap<String, Vec<Candidate>>,
     /// Certificate for clients that name no host, because they use an IP address.
     for_addresses: Option<Arc<CertifiedKey>>,
+    /// Certificates for TLS-ALPN-01, by host name.
     tls_answers: HashMap<String, Arc<CertifiedKey>>,
+    /// Response bodies for HTTP-01, by token.
     http_answers: HashMap<String, String>,
 }
 
@@ -53,22 +59,12 @@ struct Candidate {
 }
 
 impl Certificates {
-    /// Replaces everything. Returns the problems of certificates that are left out.
+    /// Replaces all certificates and challenges. Returns a message for each certificate that is unusable.
     pub(crate) fn replace(&self, certificates: Vec<Certificate>, challenges: Vec<Challenge>) -> Vec<String> {
         let mut index = Index::default();
         let mut problems = Vec::new();
-        let mut load = |certificate: &Certificate| {
-            let known = self.0.read().by_id.get(&certificate.id).cloned();
-            let report = |error| {
-                problems.push(format!(
-                    "the certificate for {} is unusable: {error}",
-                    certificate.names.join(", ")
-                ));
-            };
-            known.or_else(|| parse(certificate).map_err(report).ok())
-        };
         for certificate in certificates {
-            let Some(key) = load(&certificate) else { continue };
+            let Some(key) = self.load(&certificate, &mut problems) else { continue };
             let Certificate { id, names, rank, expires, .. } = certificate;
             if names.iter().any(|name| name.parse::<std::net::IpAddr>().is_ok()) {
                 index.for_addresses = Some(key.clone());
@@ -80,14 +76,37 @@ impl Certificates {
         }
         for challenge in challenges {
             match challenge {
-                Challenge::Http(token, text) => drop(index.http_answers.insert(token, text)),
+                Challenge::Http(token, text) => {
+                    index.http_answers.insert(token, text);
+                }
                 Challenge::Tls(answer) => {
-                    index.tls_answers.extend(answer.names.first().cloned().zip(load(&answer)));
+                    if let Some(key) = self.load(&answer, &mut problems)
+                        && let Some(name) = answer.names.first()
+                    {
+                        index.tls_answers.insert(name.clone(), key);
+                    }
                 }
             }
         }
         *self.0.write() = index;
         problems
+    }
+
+    /// Returns the parsed form of a certificate, from the current index if possible. If the certificate is
+    /// unusable, it adds a message to `problems`.
+    fn load(&self, certificate: &Certificate, problems: &mut Vec<String>) -> Option<Arc<CertifiedKey>> {
+        let known = self.0.read().by_id.get(&certificate.id).cloned();
+        if known.is_some() {
+            return known;
+        }
+        match parse(certificate) {
+            Ok(key) => Some(key),
+            Err(error) => {
+                let names = certificate.names.join(", ");
+                problems.push(format!("the certificate for {names} is unusable: {error}"));
+                None
+            }
+        }
     }
 
     /// Returns the answer to HTTP-01 for a token.
@@ -110,19 +129,22 @@ impl ResolvesServerCert for Certificates {
             return index.tls_answers.get(name?).cloned();
         }
         let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        // An unexpired certificate wins, then the highest rank, and then the latest expiry.
         let choose = |names: &[&str]| {
             let candidates = names.iter().filter_map(|name| index.by_name.get(*name)).flatten();
             candidates
                 .max_by_key(|candidate| (candidate.expires > now, candidate.rank, candidate.expires))
                 .map(|candidate| candidate.key.clone())
         };
-        let own = match name {
+        let matching = match name {
             Some(name) => {
-                choose(&[name, &format!("*.{}", name.split_once('.').map_or("", |(_, domain)| domain))])
+                let parent_domain = name.split_once('.').map_or("", |(_, domain)| domain);
+                choose(&[name, &format!("*.{parent_domain}")])
             }
             None => index.for_addresses.clone(),
         };
-        own.or_else(|| choose(&[""]))
+        let choose_fallback = || choose(&[""]);
+        matching.or_else(choose_fallback)
     }
 }
 

@@ -19,16 +19,16 @@ use nix::{
 /// User and group id that no account has: systemd leaves this range unassigned.
 const UNUSED_ID: u32 = 1_900_000_080;
 
-/// Continues as a user without rights, who sees only `directory`, and tells the agent that the process is
-/// ready.
+/// Changes the root directory to `directory`, and switches to an unprivileged user. Then it prints `ready`,
+/// for which the agent waits, and redirects its output to `errors.log`.
 ///
 /// # Errors
-/// If the process is not root.
+/// If a step fails, usually because the process is not root.
 pub fn confine(directory: &Path) -> anyhow::Result<()> {
     // In a session of its own, the process survives the agent.
     setsid().context("cannot create a session")?;
-    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)
         .context("cannot raise the limit for connections")?;
     let enter = || {
         chown(directory, Some(UNUSED_ID), Some(UNUSED_ID))
@@ -44,7 +44,8 @@ pub fn confine(directory: &Path) -> anyhow::Result<()> {
             .and_then(|()| setresuid(user, user, user))
     };
     change_user().and_then(|()| set_no_new_privs()).context("cannot give up the rights of root")?;
-    // Only panics are written there. A full disk must not keep the proxy from starting.
+    // Only panics are written to this file. A failure to open it is ignored, because a full disk must not
+    // keep the proxy from starting.
     let errors = File::options().append(true).create(true).mode(0o600).open("errors.log");
     writeln!(std::io::stdout(), "ready")?;
     if let Ok(errors) = errors {

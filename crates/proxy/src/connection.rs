@@ -1,4 +1,8 @@
-//! Connection of a client, from its first byte to its requests.
+//! Sets up the connection of a client, and defines the state that its requests share.
+//!
+//! `listener` accepts a connection and counts it against the limits. `open` then reads the header of the
+//! PROXY protocol if the peer is a load balancer, performs the TLS handshake, and detects the HTTP version.
+//! `http1` or `http2` serves the requests. An *entrance* is one of the two listening ports, HTTP or HTTPS.
 
 mod http1;
 mod http2;
@@ -37,7 +41,7 @@ use wharf_routes::{control::Entrance, table::AccessLog};
 use crate::{
     certificates::ACME_PROTOCOL,
     handshakes::{self, Profile},
-    record::log_refused_connection,
+    record::{UnreadableRequest, log_refused_connection},
     state::{Proxy, Worker},
 };
 use stream::ClientStream;
@@ -53,15 +57,15 @@ const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Largest number of lines in the header of a request or response in HTTP/1.
 pub(crate) const MAX_HEADER_LINES: usize = 1000;
 
-/// Status and request in the log for a connection that has neither.
-const UNANSWERED: (u16, &[u8]) = (0, &[]);
+/// Log entry for a connection that has sent no request, and has received no response.
+const UNANSWERED: UnreadableRequest<'static> = UnreadableRequest { status: 0, start: &[] };
 
 /// Slot within the limit of connections. The connection counts as open until this is dropped.
 pub(crate) struct ConnectionSlot {
     pub(crate) proxy: &'static Proxy,
     pub(crate) worker: &'static Worker,
     pub(crate) entrance: Entrance,
-    /// Client for which the connection counts. A load balancer is none.
+    /// Client against whose limit the connection counts; `None` if only a load balancer is known.
     client: Option<IpAddr>,
 }
 
@@ -70,7 +74,10 @@ impl ConnectionSlot {
     fn take(proxy: &'static Proxy, entrance: Entrance, address: IpAddr) -> Option<Self> {
         let worker = proxy.workers.iter().min_by_key(|worker| worker.count_connections())?;
         let added = proxy.limits.lock().add_connection();
-        added.map_err(|problem| report_refusal(proxy, worker, entrance, address, &problem)).ok()?;
+        if let Err(problem) = added {
+            report_refusal(proxy, worker, entrance, address, &problem);
+            return None;
+        }
         worker.connections(entrance).fetch_add(1, Relaxed);
         let mut slot = ConnectionSlot { proxy, worker, entrance, client: None };
         slot.assign_client(address)?;
@@ -84,19 +91,19 @@ impl ConnectionSlot {
         let mut balancers = routes.options.trusted_proxies.iter().chain(&routes.options.proxy_protocol);
         if self.client.is_none() && !balancers.any(|range| range.contains(&address)) {
             let added = self.proxy.limits.lock().add_client(address);
-            added
-                .map_err(|problem| report_refusal(self.proxy, self.worker, self.entrance, address, &problem))
-                .ok()?;
+            if let Err(problem) = added {
+                report_refusal(self.proxy, self.worker, self.entrance, address, &problem);
+                return None;
+            }
             self.client = Some(address);
         }
         Some(())
     }
 
-    /// Logs why the client at `address` has no request that the proxy can read. `answer` is the status, and
-    /// the request's beginning.
-    fn report_unreadable(&self, address: IpAddr, answer: (u16, &[u8]), problem: &str) {
+    /// Logs why the proxy cannot read a request of the client at `address`.
+    fn report_unreadable(&self, address: IpAddr, request: UnreadableRequest<'_>, problem: &str) {
         if self.proxy.routes.read().options.access_log != AccessLog::Off {
-            log_refused_connection(self.worker, self.entrance, address, answer, problem);
+            log_refused_connection(self.worker, self.entrance, address, request, problem);
         }
     }
 }
@@ -126,22 +133,25 @@ pub(crate) struct Client {
     pub(crate) address: IpAddr,
     /// The address as the value of a header.
     pub(crate) address_text: HeaderValue,
-    /// Options of its handshake, unless they are the proxy's own.
+    /// TLS options with which the handshake was made; `None` for the defaults, or without TLS.
     pub(crate) profile: Option<Arc<Profile>>,
-    /// Number of [`Activity`] values that exist, and that were ever created.
-    current: AtomicU32,
-    total: AtomicU32,
-    /// Number of parts of responses that the client has taken.
+    /// Number of [`Activity`] values that exist.
+    open_activities: AtomicU32,
+    /// Number of [`Activity`] values that were ever created. A change shows that a request has arrived.
+    total_activities: AtomicU32,
+    /// Number of parts of responses that an HTTP/2 client has accepted. A change shows that it does not
+    /// stall.
     pub(crate) taken_parts: AtomicU32,
     /// True while a part of a response may wait in a buffer.
     has_unsent_bytes: AtomicBool,
-    /// Number of responses whose last part the client has yet to take.
+    /// Number of HTTP/2 responses whose latest part the client has not accepted yet.
     pub(crate) waiting_responses: AtomicU32,
     /// True if the body of a request was not read to its end.
     pub(crate) has_unread_body: AtomicBool,
-    /// Length of the body after the header that hyper has just read, in HTTP/1.
+    /// In HTTP/1, the length of the body that follows the header which hyper has just parsed. It tells
+    /// `InputBuffer` where the next request begins.
     body_length: AtomicU64,
-    /// Number of requests in HTTP/2 that hyper has read, but not passed on.
+    /// Number of HTTP/2 requests that hyper has read, but not passed on to the proxy's handler.
     unhandled_streams: AtomicU32,
 }
 
@@ -150,30 +160,30 @@ pub(crate) struct Activity(pub(crate) Arc<Client>);
 
 impl Activity {
     pub(crate) fn begin(client: &Arc<Client>) -> Self {
-        client.current.fetch_add(1, Relaxed);
-        client.total.fetch_add(1, Relaxed);
+        client.open_activities.fetch_add(1, Relaxed);
+        client.total_activities.fetch_add(1, Relaxed);
         Activity(client.clone())
     }
 }
 
 impl Drop for Activity {
     fn drop(&mut self) {
-        self.0.current.fetch_sub(1, Relaxed);
+        self.0.open_activities.fetch_sub(1, Relaxed);
     }
 }
 
 impl Client {
-    fn report_unreadable(&self, answer: (u16, &[u8]), problem: &str) {
-        self.slot.report_unreadable(self.address, answer, problem);
+    fn report_unreadable(&self, request: UnreadableRequest<'_>, problem: &str) {
+        self.slot.report_unreadable(self.address, request, problem);
     }
 
     fn is_idle(&self) -> bool {
-        self.current.load(Relaxed) == 0 && !self.has_unsent_bytes.load(Relaxed)
+        self.open_activities.load(Relaxed) == 0 && !self.has_unsent_bytes.load(Relaxed)
     }
 }
 
-/// Serves a connection. The parts that an idle one does not need are in boxes, so that it takes little
-/// memory.
+/// Serves a connection. The futures that an idle HTTP/1 connection does not need are boxed, so that such a
+/// connection takes little memory.
 async fn serve(socket: std::net::TcpStream, address: IpAddr, slot: ConnectionSlot) {
     let deadline = Instant::now() + HEADER_TIMEOUT;
     let Ok(Some((stream, is_http2))) = Box::pin(timeout_at(deadline, open(socket, address, slot))).await
@@ -183,7 +193,8 @@ async fn serve(socket: std::net::TcpStream, address: IpAddr, slot: ConnectionSlo
     if is_http2 { Box::pin(http2::serve(stream)).await } else { http1::serve(stream, deadline).await }
 }
 
-/// Returns the stream of a connection's requests, and whether they use HTTP/2.
+/// Performs the steps before the first request. Returns the stream of the connection's requests, and whether
+/// they use HTTP/2. Returns `None` if the connection is to be closed.
 async fn open(
     socket: std::net::TcpStream,
     mut address: IpAddr,
@@ -202,25 +213,27 @@ async fn open(
         slot.assign_client(address)?;
     }
     let mut profile = None;
-    let (transport, agreed_http2) = match slot.entrance {
+    let (transport, negotiated_http2) = match slot.entrance {
         Entrance::Http => (Transport::Plain(socket), None),
         Entrance::Https => {
-            let accepted = handshakes::accept(slot.proxy, socket).await;
-            // Other errors come from clients that have left, such as health checks.
-            if let Some(error) =
-                accepted.as_ref().err().filter(|error| error.kind() == ErrorKind::InvalidData)
-            {
-                slot.report_unreadable(
-                    address,
-                    UNANSWERED,
-                    &format!("the handshake of TLS has failed: {error}"),
-                );
-            }
             let mut tls;
-            (tls, profile) = accepted.ok()?;
+            (tls, profile) = match handshakes::accept(slot.proxy, socket).await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // Only TLS errors are logged. Other errors come from clients that have disconnected, such
+                    // as health checks.
+                    if error.kind() == ErrorKind::InvalidData {
+                        let problem = format!("the handshake of TLS has failed: {error}");
+                        slot.report_unreadable(address, UNANSWERED, &problem);
+                    }
+                    return None;
+                }
+            };
             let protocol = tls.get_ref().1.alpn_protocol();
+            // The handshake itself answers an ACME challenge, so no request follows.
             if protocol == Some(ACME_PROTOCOL) {
-                return tls.shutdown().await.ok().and(None);
+                let _ = tls.shutdown().await;
+                return None;
             }
             let is_http2 = protocol == Some(b"h2");
             (Transport::Tls(Box::new(tls.into())), Some(is_http2))
@@ -231,8 +244,8 @@ async fn open(
         address,
         address_text: HeaderValue::from_maybe_shared(bytes::Bytes::from(address.to_string())).ok()?,
         profile,
-        current: AtomicU32::new(0),
-        total: AtomicU32::new(0),
+        open_activities: AtomicU32::new(0),
+        total_activities: AtomicU32::new(0),
         taken_parts: AtomicU32::new(0),
         waiting_responses: AtomicU32::new(0),
         has_unsent_bytes: AtomicBool::new(false),
@@ -241,9 +254,9 @@ async fn open(
         unhandled_streams: AtomicU32::new(0),
     };
     let mut stream = ClientStream::new(transport, Arc::new(client));
-    let is_http2 = match agreed_http2 {
+    let is_http2 = match negotiated_http2 {
         Some(is_http2) => is_http2,
-        // Clients of gRPC begin with HTTP/2 also without TLS.
+        // Without TLS, no protocol is negotiated. gRPC clients then simply begin with the HTTP/2 preface.
         None => stream.begins_with(b"PRI * HTTP/2").await?,
     };
     Some((stream, is_http2))

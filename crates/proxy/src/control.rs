@@ -1,4 +1,5 @@
-//! Answers the requests of the agent, one after the other.
+//! Answers the requests of the node's agent, one after the other. They arrive as JSON over a Unix socket, and
+//! replace the proxy's routes, certificates, tasks and listening sockets, or read its counters.
 
 use std::{
     io,
@@ -11,7 +12,10 @@ use std::{
 };
 
 use wharf_files::descriptors::{receive_whole, send_whole};
-use wharf_routes::control::{Counters, Entrance, Reply, Request};
+use wharf_routes::{
+    control::{Counters, Entrance, Reply, Request},
+    table::Table,
+};
 
 use crate::{connection::Listener, handshakes::Handshakes, housekeeping, routes::Routes, state::Proxy};
 
@@ -44,7 +48,9 @@ pub fn serve(socket: &UnixListener, threads: usize) -> anyhow::Result<()> {
 struct Control {
     proxy: &'static Proxy,
     listeners: Vec<Listener>,
+    /// Number of route tables that were received.
     reloads: u64,
+    /// Time of the last table, in seconds since the Unix epoch.
     reloaded: u64,
 }
 
@@ -59,7 +65,8 @@ impl Control {
         let reply = match request {
             Ok(request) => self.handle(request, sockets),
             Err(error) if error.is_eof() => return Ok(()),
-            // The agent is newer, and this process may not know what protects a route now.
+            // The agent is newer than this process, and its request may add a protection to a route. So the
+            // proxy fails closed, and drops all routes.
             Err(error) => {
                 *self.proxy.routes.write() = Arc::default();
                 Reply {
@@ -77,29 +84,7 @@ impl Control {
         let proxy = self.proxy;
         let mut reply = Reply::default();
         match request {
-            Request::SetTable(mut table) => {
-                let current = proxy.routes.read().clone();
-                let handshakes = std::mem::take(&mut table.handshakes);
-                let sleepers = std::mem::take(&mut table.sleepers);
-                let asleep = std::mem::take(&mut table.asleep);
-                let stopped = std::mem::take(&mut table.stopped);
-                let (mut routes, mut problems) = Routes::compile(
-                    table,
-                    &current,
-                    &mut proxy.pools.lock(),
-                    &mut proxy.counts_by_route.lock(),
-                );
-                routes.handshakes =
-                    Handshakes::compile(handshakes, &current.handshakes, &proxy.certificates, &mut problems);
-                proxy.pools.lock().set_sleepers(&sleepers);
-                proxy.pools.lock().set_absent(&asleep, &stopped);
-                *proxy.routes.write() = Arc::new(routes);
-                drop(current);
-                proxy.counts_by_route.lock().drop_unused_names();
-                self.reloads += 1;
-                self.reloaded = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-                reply.problem = problems.join("; ");
-            }
+            Request::SetTable(table) => reply.problem = self.set_table(table).join("; "),
             Request::SetCertificates(certificates, challenges) => {
                 reply.problem = proxy.certificates.replace(certificates, challenges).join("; ");
             }
@@ -107,10 +92,10 @@ impl Control {
             Request::Listen(entrances) => {
                 self.listeners.clear();
                 for (entrance, socket) in entrances.into_iter().zip(sockets) {
-                    self.listeners.extend(
-                        Listener::start(proxy, entrance, socket)
-                            .map_err(|error| reply.problem = error.to_string()),
-                    );
+                    match Listener::start(proxy, entrance, socket) {
+                        Ok(listener) => self.listeners.push(listener),
+                        Err(error) => reply.problem = error.to_string(),
+                    }
                 }
             }
             Request::Retire => {
@@ -118,10 +103,36 @@ impl Control {
                 proxy.is_retiring.store(true, Ordering::Relaxed);
             }
             Request::Stop => std::process::exit(0),
+            // `answer` attaches the sockets to the reply.
             Request::GetSockets => {}
             Request::GetCounters => reply.counters = self.read_counters(),
         }
         reply
+    }
+
+    /// Replaces the routes. Returns the problems of those that cannot be compiled.
+    fn set_table(&mut self, mut table: Table) -> Vec<String> {
+        let proxy = self.proxy;
+        let previous = proxy.routes.read().clone();
+        let handshakes = std::mem::take(&mut table.handshakes);
+        // These are the ids of services that can be scaled to zero while idle, that are scaled to zero now,
+        // and that a user has stopped.
+        let sleepers = std::mem::take(&mut table.sleepers);
+        let asleep = std::mem::take(&mut table.asleep);
+        let stopped = std::mem::take(&mut table.stopped);
+        let (mut routes, mut problems) =
+            Routes::compile(table, &previous, &mut proxy.pools.lock(), &mut proxy.counts_by_route.lock());
+        routes.handshakes =
+            Handshakes::compile(handshakes, &previous.handshakes, &proxy.certificates, &mut problems);
+        proxy.pools.lock().set_sleepers(&sleepers);
+        proxy.pools.lock().set_absent(&asleep, &stopped);
+        *proxy.routes.write() = Arc::new(routes);
+        // Counters count as used while a route refers to them, so the previous routes are dropped first.
+        drop(previous);
+        proxy.counts_by_route.lock().drop_unused_names();
+        self.reloads += 1;
+        self.reloaded = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        problems
     }
 
     fn read_counters(&self) -> Counters {

@@ -1,4 +1,7 @@
-//! Request counters. They outlive their routes, because Prometheus would interpret a falling sum as a counter
+//! Counts the requests of each route, for metrics. Each counter is labelled with the names of a stack, a
+//! route and a backend (the service that the route forwards to).
+//!
+//! The counts of a removed route are kept, because Prometheus would interpret a falling sum as a counter
 //! reset.
 
 use std::{
@@ -9,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use wharf_routes::control::{RequestCounts, RequestKind, RouteCounters};
 
-/// Largest number of stacks without routes whose requests are still told apart.
+/// Largest number of stacks that keep their own counters although they no longer have routes.
 const MAX_FORMER_STACKS: usize = 1000;
 
 /// Counts for the requests of a route.
@@ -30,7 +33,8 @@ impl RouteCounts {
 
     /// Records why a request has failed. The text is empty if a task has answered it.
     pub(crate) fn set_last_problem(&self, problem: &str) {
-        // Another thread records an equally recent reason.
+        // If the lock is taken, the reason is dropped. Usually another thread is then storing an equally
+        // recent one.
         if let Some(mut last) = self.last_problem.try_lock() {
             problem.clone_into(&mut last);
         }
@@ -47,13 +51,15 @@ impl RouteCounts {
     fn read(&self) -> CountsByKind {
         let mut sums: BTreeMap<RequestKind, RequestCounts> = BTreeMap::new();
         for thread in &self.by_thread {
-            thread.lock().iter().for_each(|(kind, counts)| sums.entry(kind.clone()).or_default().add(counts));
+            for (kind, counts) in thread.lock().iter() {
+                sums.entry(kind.clone()).or_default().add(counts);
+            }
         }
         sums.into_iter().collect()
     }
 }
 
-/// Names of a stack, a route and its backend. Names that are not told apart are empty.
+/// Labels of a counter: `[stack, route, backend]`. A name is empty if the counter sums over it.
 type Names = [String; 3];
 
 /// Counts of all routes that the process has had.
@@ -72,38 +78,54 @@ impl CountsByRoute {
         self.counts.entry(names).or_insert_with(|| Arc::new(RouteCounts::new(self.threads))).clone()
     }
 
-    /// Merges the counters of removed routes into counters with fewer names, so that the number of series
-    /// stays bounded. Metrics are summed by stack, by route and by backend. A removed route keeps each name
-    /// that a live route still has, so that none of these sums falls.
+    /// Merges the counters of removed routes into counters with fewer names, so that the number of metric
+    /// series stays bounded.
+    ///
+    /// Metrics are summed by stack, by route and by backend, and none of these sums may fall. So the counter
+    /// of a removed route keeps:
+    ///
+    /// 1. all names, if a live route of its stack has the same name;
+    /// 2. otherwise its stack and backend, if a live route of the stack has that backend;
+    /// 3. otherwise its stack, if that has live routes or is within [`MAX_FORMER_STACKS`];
+    /// 4. otherwise no name.
     pub(crate) fn drop_unused_names(&mut self) {
-        let mut used = BTreeSet::new();
-        let mut unused = Vec::new();
-        for (names @ [stack, route, backend], counts) in &self.counts {
+        let mut live_stacks = BTreeSet::new();
+        let mut live_routes = BTreeSet::new();
+        let mut live_backends = BTreeSet::new();
+        let mut removed = Vec::new();
+        for (names, counts) in &self.counts {
+            let [stack, route, backend] = names.each_ref().map(String::as_str);
+            // This map holds one reference, and each route that still exists holds another.
             if Arc::strong_count(counts) > 1 {
-                used.extend([[stack.as_str(), "", ""], [stack, route, ""], [stack, "", backend]]);
+                live_stacks.insert(stack);
+                live_routes.insert((stack, route));
+                live_backends.insert((stack, backend));
             } else {
-                unused.push(names);
+                removed.push(names);
             }
         }
         let mut former_stacks = BTreeSet::new();
-        let mut changes = Vec::new();
-        for names @ [stack, route, backend] in unused {
-            let [stack, route, backend] = [stack, route, backend].map(String::as_str);
-            if !used.contains(&[stack, "", ""]) && former_stacks.len() < MAX_FORMER_STACKS {
+        let mut merges = Vec::new();
+        for names in removed {
+            let [stack, route, backend] = names.each_ref().map(String::as_str);
+            if !live_stacks.contains(stack) && former_stacks.len() < MAX_FORMER_STACKS {
                 former_stacks.insert(stack);
             }
-            let kept = if !route.is_empty() && used.contains(&[stack, route, ""]) {
+            let kept = if !route.is_empty() && live_routes.contains(&(stack, route)) {
                 [stack, route, backend]
-            } else if used.contains(&[stack, "", backend]) {
+            } else if live_backends.contains(&(stack, backend)) {
                 [stack, "", backend]
-            } else if used.contains(&[stack, "", ""]) || former_stacks.contains(stack) {
+            } else if live_stacks.contains(stack) || former_stacks.contains(stack) {
                 [stack, "", ""]
             } else {
                 [""; 3]
             };
-            changes.extend((*names != kept).then(|| (names.clone(), kept.map(str::to_owned))));
+            if *names != kept {
+                merges.push((names.clone(), kept.map(str::to_owned)));
+            }
         }
-        for (names, kept) in changes {
+        // The counts of all threads are added up when they are read, so the merged counts go to thread 0.
+        for (names, kept) in merges {
             for (kind, counts) in self.counts.remove(&names).map(|old| old.read()).unwrap_or_default() {
                 self.open(kept.clone()).add(0, kind, &counts);
             }

@@ -24,9 +24,10 @@ use crate::{
     state::Proxy,
 };
 
-/// Options of all hosts.
+/// TLS options of all hosts.
 #[derive(Default)]
 pub(crate) struct Handshakes {
+    /// Sets of options by name, and the name of the set that each host uses, as the agent has sent them.
     declared: tls::Handshakes,
     profiles: BTreeMap<String, Arc<Profile>>,
 }
@@ -40,7 +41,8 @@ pub(crate) struct Profile {
 }
 
 impl Handshakes {
-    /// Prepares options. Options that have not changed keep their sessions.
+    /// Creates a profile for each set of options. An unchanged set keeps its profile from `previous`, so that
+    /// its sessions can still be resumed.
     pub(crate) fn compile(
         declared: tls::Handshakes,
         previous: &Handshakes,
@@ -54,24 +56,29 @@ impl Handshakes {
                 .get(name)
                 .filter(|known| known.options == *options && known.config.is_some());
             let profile = known.cloned().unwrap_or_else(|| {
-                let config = create_config(options, certificates.clone());
-                let config = config
-                    .map_err(|error| problems.push(format!("tls.options {name} are unusable: {error}")));
-                Arc::new(Profile { options: options.clone(), config: config.ok() })
+                let config = match create_config(options, certificates.clone()) {
+                    Ok(config) => Some(config),
+                    Err(error) => {
+                        problems.push(format!("tls.options {name} are unusable: {error}"));
+                        None
+                    }
+                };
+                Arc::new(Profile { options: options.clone(), config })
             });
             profiles.insert(name.clone(), profile);
         }
         Handshakes { declared, profiles }
     }
 
-    /// Returns the options of a host, unless they are the proxy's own.
+    /// Returns the profile of a host, or `None` if the host has the default options.
     fn find(&self, host: &str) -> Option<&Arc<Profile>> {
         self.profiles
             .get(self.declared.find_name(host))
             .filter(|profile| profile.options != TlsOptions::default())
     }
 
-    /// Checks that the connection of a request has the options of its host. A client can name another host in
+    /// Checks that a request's connection was made with the TLS options of the request's host. Otherwise, a
+    /// client could avoid strict options, such as a required client certificate, by naming another host in
     /// the handshake.
     pub(crate) fn check(&self, client: &Client, origin: &Origin) -> Result<(), Refusal> {
         if self.profiles.is_empty() || (!origin.is_https && client.slot.entrance == Entrance::Http) {
@@ -84,6 +91,8 @@ impl Handshakes {
                 StatusCode::MISDIRECTED_REQUEST,
                 "the connection was made with other tls.options than this host has",
             )),
+            // The client uses HTTPS, but the request arrives at the HTTP port, so a load balancer has ended
+            // TLS. The proxy then cannot verify a client certificate.
             Entrance::Http if wanted.client_auth.as_ref().is_some_and(|auth| auth.is_required) => {
                 Err(Refusal::new(
                     StatusCode::FORBIDDEN,
@@ -118,7 +127,8 @@ fn create_config(options: &TlsOptions, certificates: Arc<Certificates>) -> anyho
     Ok(complete_config(builder.with_cert_resolver(certificates))?)
 }
 
-/// Makes a handshake. Also returns its options, unless they are the proxy's own.
+/// Performs the TLS handshake. Returns the stream and the profile that was used, which is `None` for the
+/// default options.
 pub(crate) async fn accept(
     proxy: &Proxy,
     socket: TcpStream,

@@ -18,20 +18,26 @@ const SWEEP_INTERVALS: u64 = 4;
 const TRIM_INTERVALS: u64 = 20;
 
 pub(crate) fn run(proxy: &'static Proxy) {
-    // A thread of its own, because the disk may hang.
+    // The access log is written by a separate thread, because the disk may hang. That thread ends when `wake`
+    // is dropped.
     let (wake, woken) = std::sync::mpsc::sync_channel(1);
-    let writer = std::thread::spawn(move || woken.iter().for_each(|()| write_log(proxy)));
+    let writer = std::thread::spawn(move || {
+        for () in woken {
+            write_log(proxy);
+        }
+    });
     for round in 1u64.. {
         std::thread::sleep(INTERVAL);
         let has_ended =
             proxy.is_retiring() && proxy.workers.iter().all(|worker| worker.count_connections() == 0);
         if proxy.workers.iter().any(|worker| !worker.log.lock().is_empty()) {
-            // If this fails, the writer has yet to handle the last call.
+            // If the channel is full, the writer has a pending wake-up already.
             let _ = wake.try_send(());
         }
         if has_ended {
             break;
         }
+        // Departed tasks no longer receive new requests, but still have open connections.
         let departed = proxy.pools.lock().list_departed();
         for sockets in departed {
             sockets.reset_unanswered();
@@ -58,7 +64,8 @@ fn write_log(proxy: &Proxy) {
     }
 }
 
-/// The file is opened each time, because a process that this process has replaced writes and renames it, too.
+/// Appends lines to the access log, and rotates it when it is full. The file is opened each time, because a
+/// previous proxy process that is still running writes and rotates it, too.
 fn append(lines: &[u8]) -> io::Result<()> {
     let [newest, older] = LOG_FILES;
     let mut file = File::options().append(true).create(true).mode(0o600).open(newest)?;

@@ -1,13 +1,13 @@
-//! The proxy of a node: it accepts HTTP and HTTPS, and passes each request to a task of its route. All that
-//! it knows comes from its agent.
+//! The HTTP reverse proxy of a node. It accepts HTTP and HTTPS, and forwards each request to a task of the
+//! matching route. It receives its whole configuration from the node's agent.
 //!
-//! * `control`: requests of the agent; `state`: what all threads share; `housekeeping`: work by time;
-//!   [`confine`]: gives up rights
-//! * `connection`: accepts connections, and speaks TLS and HTTP with clients; `certificates`: chooses a
-//!   certificate
-//! * `request`: the way of one request; `routes`: finds its route; `actions`: middlewares
-//! * `upstream`: chooses a task, and speaks with it; `body`: streams bodies; `record`: access log; `counts`:
-//!   counters
+//! * `control`: requests of the agent; `state`: what all threads share; `housekeeping`: periodic work;
+//!   [`confine`]: drops privileges
+//! * `connection`: accepts connections, and speaks HTTP with clients; `handshakes`: TLS; `certificates`:
+//!   chooses a certificate
+//! * `request`: handles one request; `routes`: finds its route; `actions`: middlewares
+//! * `upstream`: chooses a task, and forwards the request; `body`: streams bodies; `record`: access log;
+//!   `counts`: counters
 
 mod actions;
 mod body;

@@ -32,6 +32,7 @@ const METHODS: [&str; 7] = ["GET", "POST", "HEAD", "PUT", "DELETE", "PATCH", "OP
 /// Data of a request for the access log and metrics. It is recorded when this is dropped, so also if the
 /// client leaves.
 pub(crate) struct Record {
+    /// Marks the client's connection as in use.
     activity: Activity,
     started: Instant,
     access_log: AccessLog,
@@ -39,19 +40,20 @@ pub(crate) struct Record {
     target: Uri,
     version: Version,
     protocol: &'static str,
-    /// True while the client has yet to take the last part of the response.
+    /// True while the client has not yet accepted the latest part of the response. Only used with HTTP/2.
     is_waiting: bool,
     pub(crate) address: IpAddr,
     pub(crate) host: Option<HeaderValue>,
     pub(crate) route: Option<Arc<Route>>,
     pub(crate) server: Option<Arc<Server>>,
     pub(crate) status: StatusCode,
+    /// Reason why the proxy has refused the request, or could not complete it.
     pub(crate) problem: Option<Cow<'static, str>>,
     pub(crate) upload: Option<Arc<Upload>>,
     pub(crate) response_bytes: u64,
-    /// Limits for which the request counts.
+    /// Guards with which the request counts towards limits of concurrent requests.
     pub(crate) in_flight: Vec<InFlight>,
-    /// Keeps the services that the request has used from falling asleep.
+    /// Guards that keep the services which the request uses from being scaled to zero.
     pub(crate) open_requests: Vec<crate::upstream::OpenRequest>,
 }
 
@@ -59,6 +61,7 @@ impl Record {
     pub(crate) fn begin(activity: Activity, head: &Parts, access_log: AccessLog) -> Self {
         let read = |name| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
         let content_type = read(header::CONTENT_TYPE);
+        // `application/grpc-web` is ordinary HTTP.
         let protocol = if head.version == Version::HTTP_2
             && content_type.starts_with(b"application/grpc")
             && !content_type.starts_with(b"application/grpc-")
@@ -84,6 +87,7 @@ impl Record {
             host: None,
             route: None,
             server: None,
+            // The status of the response replaces this one, unless the client disconnects first.
             status: StatusCode::from_u16(CLIENT_LEFT).unwrap_or_default(),
             problem: None,
             upload: None,
@@ -101,16 +105,22 @@ impl Record {
         self.version == Version::HTTP_2
     }
 
-    /// Records that the client has taken what there was of the response, and whether there is more. Only
-    /// HTTP/2 needs this, because the kernel does not see its clients stall.
+    /// Records that the client has accepted the previous part of the response, and whether another part now
+    /// waits for it. `connection::http2` uses the counters to disconnect a client that stalls. With HTTP/1,
+    /// the kernel's send timeout does that.
     pub(crate) fn set_waiting(&mut self, is_waiting: bool) {
-        if self.is_http2() {
-            let client = &self.activity.0;
-            let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
-            client.taken_parts.fetch_add(was_waiting.into(), Relaxed);
-            client
-                .waiting_responses
-                .fetch_add(u32::from(is_waiting).wrapping_sub(was_waiting.into()), Relaxed);
+        if !self.is_http2() {
+            return;
+        }
+        let client = &self.activity.0;
+        let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
+        if was_waiting {
+            client.taken_parts.fetch_add(1, Relaxed);
+        }
+        if is_waiting && !was_waiting {
+            client.waiting_responses.fetch_add(1, Relaxed);
+        } else if was_waiting && !is_waiting {
+            client.waiting_responses.fetch_sub(1, Relaxed);
         }
     }
 
@@ -166,22 +176,24 @@ impl Record {
     }
 }
 
-/// Logs a connection that ends without a readable request. `status` is the status of its answer, or 0.
-/// `start` are the first bytes of the request, if they are known.
+/// What is known about a request that the proxy could not read.
+#[derive(Clone, Copy)]
+pub(crate) struct UnreadableRequest<'a> {
+    /// Status of the response; 0 if none was sent.
+    pub(crate) status: u16,
+    /// First bytes of the request; empty if they are unknown.
+    pub(crate) start: &'a [u8],
+}
+
+/// Logs a connection that ends without a readable request.
 pub(crate) fn log_refused_connection(
     worker: &Worker,
     entrance: Entrance,
     address: IpAddr,
-    (status, start): (u16, &[u8]),
+    UnreadableRequest { status, start }: UnreadableRequest<'_>,
     problem: &str,
 ) {
-    let line = String::from_utf8_lossy(&start[..start.len().min(MAX_PATH_LENGTH)]);
-    let request = line.split(['?', '\r', '\n']).next().and_then(|line| line.split_once(' '));
-    let request = request.filter(|(method, path)| METHODS.contains(method) && path.starts_with('/'));
-    let request = request.map_or(String::new(), |(method, path)| {
-        let path = serde_json::Value::from(path.rsplit_once(" HTTP/").map_or(path, |(path, _)| path));
-        format!(r#","RequestMethod":"{method}","RequestPath":{path}"#)
-    });
+    let request = format_request_fields(start);
     let time = humantime::format_rfc3339_millis(SystemTime::now());
     let entrance = entrance.name();
     let problem = serde_json::Value::from(problem);
@@ -195,6 +207,20 @@ pub(crate) fn log_refused_connection(
     }
 }
 
+/// Turns the start of a request, such as `GET /a?b=c HTTP/1.1`, into the JSON fields for its method and its
+/// path, without the query. Returns an empty string if the bytes do not look like a request line.
+fn format_request_fields(start: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&start[..start.len().min(MAX_PATH_LENGTH)]);
+    let line = text.split(['?', '\r', '\n']).next().unwrap_or_default();
+    match line.split_once(' ') {
+        Some((method, rest)) if METHODS.contains(&method) && rest.starts_with('/') => {
+            let path = serde_json::Value::from(rest.rsplit_once(" HTTP/").map_or(rest, |(path, _)| path));
+            format!(r#","RequestMethod":"{method}","RequestPath":{path}"#)
+        }
+        _ => String::new(),
+    }
+}
+
 impl Drop for Record {
     fn drop(&mut self) {
         self.set_waiting(false);
@@ -202,7 +228,7 @@ impl Drop for Record {
         let duration = self.started.elapsed();
         let seconds = duration.as_secs_f64();
         let request_bytes = self.upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
-        // Clients must not be able to create any number of series.
+        // Unknown methods share one name, so that clients cannot create an unlimited number of metric series.
         let method =
             METHODS.into_iter().find(|known| *known == self.method.as_str()).unwrap_or("EXTENSION_METHOD");
         let kind = RequestKind {

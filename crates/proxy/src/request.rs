@@ -1,5 +1,9 @@
 //! Handles one request: checks it, selects its route, applies the middlewares, forwards it to a task, and
 //! returns the response.
+//!
+//! A step that fails returns a `Refusal`, which becomes an error page. The request's `Record` collects the
+//! data for the access log and the metrics. Its `Origin` describes the client, and the host and scheme that
+//! the client has asked for.
 
 mod headers;
 mod pages;
@@ -29,18 +33,19 @@ use crate::{
     upstream::{self, Delivery},
 };
 
+/// Path below which a CA requests the answers to its ACME challenges (HTTP-01).
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 /// Path for the health checks of load balancers, with any host.
 const HEALTH_PATH: &str = "/.well-known/wharf/health";
 
-/// Request on its way to a task.
+/// Request on its way through the middlewares.
 pub(crate) struct Exchange<'a> {
     pub(crate) head: Parts,
     pub(crate) origin: Origin,
     pub(crate) options: &'a Options,
     /// Largest size of the body in bytes.
     pub(crate) max_body: u64,
-    pub(crate) notes: ResponseContext,
+    pub(crate) response_context: ResponseContext,
     pub(crate) record: &'a mut Record,
 }
 
@@ -65,12 +70,12 @@ pub(crate) fn handle(
             tokio::spawn(copy_both_ways(*tunnel, record));
             return Ok(response);
         }
-        // With HTTP/2, hyper would send the body.
+        // The response to `HEAD` must have no body. hyper removes it by itself only in HTTP/1.
         if is_head && !is_http1 {
             *response.body_mut() = ResponseBody::from_text(String::new());
         }
-        // The client's next request belongs to the process that has replaced this process, or cannot be told
-        // from the rest of a body.
+        // The connection cannot be reused in two cases: a new proxy process has replaced this one, or the
+        // unread rest of the body would be taken for the next request.
         if is_http1
             && (record.client().slot.proxy.is_retiring() || record.client().has_unread_body.load(Relaxed))
         {
@@ -94,12 +99,15 @@ async fn answer(
     let origin = headers::prepare(&mut head, record.client(), &routes.options)?;
     record.host = Some(origin.authority.clone());
     record.address = origin.address;
-    // Rules may ask for these headers.
-    let upgrade = upgrade.map(|(protocol, pending)| {
+    // `prepare` has removed the hop-by-hop headers. Those of a valid upgrade are restored before the route is
+    // selected, because rules may match on them.
+    let upgrade = if let Some((protocol, pending)) = upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         head.headers.insert(header::UPGRADE, protocol);
-        pending
-    });
+        Some(pending)
+    } else {
+        None
+    };
     let proxy = record.client().slot.proxy;
     if let Some(text) =
         head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| proxy.certificates.find_answer(token))
@@ -118,35 +126,45 @@ async fn answer(
         );
     };
     record.route = Some(route.clone());
-    // Middlewares may change the path.
-    let is_of_monitor = route.is_of_monitor(&head, &origin, record.client().address);
-    let max_body = Some(routes.options.max_body).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+    // Requests of uptime monitors are recognised by a rule. It is evaluated now, because middlewares may
+    // change the path.
+    let is_from_monitor = route.is_from_monitor(&head, &origin, record.client().address);
+    let max_body = if routes.options.max_body == 0 { u64::MAX } else { routes.options.max_body };
     let mut exchange = Exchange {
         head,
         origin,
         options: &routes.options,
         max_body,
-        notes: ResponseContext::default(),
+        response_context: ResponseContext::default(),
         record,
     };
-    let early = if route.actions.is_empty() {
+    let middleware_response = if route.actions.is_empty() {
         Ok(None)
     } else {
         Box::pin(actions::apply_to_request(&route.actions, &mut exchange)).await
     };
-    let Exchange { head, origin, max_body, notes, record, .. } = exchange;
-    let result = match early.transpose() {
-        Some(result) => result,
-        None => forward(route, head, body.limit(max_body), upgrade, is_of_monitor, record).await,
+    let Exchange { head, origin, max_body, response_context, record, .. } = exchange;
+    let result = match middleware_response {
+        Err(refusal) => Err(refusal),
+        Ok(Some(response)) => Ok(response),
+        Ok(None) => forward(route, head, body.limit(max_body), upgrade, is_from_monitor, record).await,
     };
     let mut response = result.unwrap_or_else(|refusal| refusal.into_response(record));
     if !route.actions.is_empty() {
-        Box::pin(actions::apply_to_response(&route.actions, notes, &origin, &mut response, record)).await;
+        Box::pin(actions::apply_to_response(
+            &route.actions,
+            response_context,
+            &origin,
+            &mut response,
+            record,
+        ))
+        .await;
     }
     Ok(response)
 }
 
-/// Normalizes the path of a request, and returns its route. Returns `None` if it has one only with HTTPS.
+/// Normalizes the path of a request, and returns its route. Returns `None` if an HTTP request has a route
+/// only for HTTPS, and so must be redirected.
 fn find_route<'a>(
     routes: &'a Routes,
     head: &mut Parts,
@@ -156,14 +174,15 @@ fn find_route<'a>(
     let invalid = |cause| Refusal::new(StatusCode::BAD_REQUEST, cause);
     let Some(NormalPath { encoded, strict, loose }) = normalize_path(head.uri.path()).map_err(invalid)?
     else {
+        // The path is already normal.
         return find_route_of_path(routes, head, head.uri.path(), origin, client);
     };
     replace_path(head, &encoded)?;
     let route = find_route_of_path(routes, head, &strict, origin, client)?;
-    if loose != strict
-        && find_route_of_path(routes, head, &loose, origin, client).ok().flatten().map(Arc::as_ptr)
-            != route.map(Arc::as_ptr)
-    {
+    // `strict` and `loose` are the two ways in which servers interpret the path. If they lead to different
+    // routes, the request could bypass the middlewares that protect one of them.
+    let find_loose_route = || find_route_of_path(routes, head, &loose, origin, client).ok().flatten();
+    if loose != strict && find_loose_route().map(Arc::as_ptr) != route.map(Arc::as_ptr) {
         return Err(invalid(
             "the route depends on how a server reads %2F, a backslash or a semicolon in the path",
         ));
@@ -171,6 +190,8 @@ fn find_route<'a>(
     Ok(route)
 }
 
+/// Returns the route of a request with this decoded path, or `None` if the request must be redirected to
+/// HTTPS.
 fn find_route_of_path<'a>(
     routes: &'a Routes,
     head: &Parts,
@@ -179,10 +200,16 @@ fn find_route_of_path<'a>(
     client: &Client,
 ) -> Result<Option<&'a Arc<Route>>, Refusal> {
     let subject = MatchInput { head, host: &origin.host(), path, address: client.address };
-    // A load balancer may have ended TLS. Then the routes of both kinds can be meant.
-    let for_https = origin.is_https.then(|| routes.find(&subject, true)).flatten();
-    let is_plain = client.slot.entrance == Entrance::Http;
-    match for_https.or_else(|| is_plain.then(|| routes.find(&subject, false)).flatten()) {
+    // If a load balancer has ended TLS, an HTTPS request arrives at the HTTP port. Then the routes for HTTPS
+    // are tried first, and the routes for HTTP after them.
+    let mut route = None;
+    if origin.is_https {
+        route = routes.find(&subject, true);
+    }
+    if route.is_none() && client.slot.entrance == Entrance::Http {
+        route = routes.find(&subject, false);
+    }
+    match route {
         Some(route) => Ok(Some(route)),
         None if !origin.is_https && routes.find(&subject, true).is_some() => Ok(None),
         None => Err(Refusal::new(StatusCode::NOT_FOUND, "no route matches; see: wharf get routes")),
@@ -195,13 +222,14 @@ async fn forward(
     head: Parts,
     body: Result<RequestBody, Refusal>,
     upgrade: Option<OnUpgrade>,
-    is_of_monitor: bool,
+    is_from_monitor: bool,
     record: &mut Record,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let pool = route
         .pool
         .as_ref()
         .map_err(|reason| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason.0.clone()))?;
+    // With sticky sessions, a cookie contains the id of the client's previous task in hexadecimal.
     let sticky = route.backend().and_then(|backend| backend.sticky.as_ref());
     let preferred = sticky
         .and_then(|cookie| u64::from_str_radix(headers::find_cookie(&head.headers, &cookie.name)?, 16).ok());
@@ -210,7 +238,7 @@ async fn forward(
         preferred,
         replaces_host: route.backend().is_some_and(|backend| backend.replaces_host),
         uses_grpc: record.is_grpc(),
-        is_of_monitor,
+        is_from_monitor,
     };
     let mut response = upstream::send(&delivery, Request::from_parts(head, body?), record).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -222,8 +250,9 @@ async fn forward(
     } else {
         remove_hop_headers(response.headers_mut());
     }
-    if let Some((cookie, server)) =
-        sticky.zip(record.server.as_ref()).filter(|(_, server)| preferred != Some(server.id))
+    if let Some(cookie) = sticky
+        && let Some(server) = &record.server
+        && preferred != Some(server.id)
         && let Ok(value) =
             HeaderValue::try_from(format!("{}={:x}{}", cookie.name, server.id, cookie.attributes))
     {

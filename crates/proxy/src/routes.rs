@@ -1,4 +1,8 @@
-//! The table of routes, prepared for requests.
+//! Compiles the table of routes that the agent sends, and finds the route of a request.
+//!
+//! A route has a rule that selects requests, middlewares (`actions`), and a pool of tasks. The table is
+//! sorted by priority, and the first matching route wins. An index by host name avoids testing the rules of
+//! other hosts.
 
 mod matching;
 
@@ -31,10 +35,12 @@ const MAX_REGEX_BYTES: usize = 1 << 20;
 pub(crate) struct Routes {
     pub(crate) options: Options,
     pub(crate) handshakes: Handshakes,
+    /// True if health checks fail, so that load balancers stop sending requests to this node.
     is_draining: bool,
     /// In the order in which they are tried.
     all: Vec<Arc<Route>>,
-    /// Positions of the routes that are limited to some hosts, by each of these.
+    /// For each host name, the positions in `all` of the routes that match only specific hosts, in ascending
+    /// order.
     by_host: HashMap<String, Vec<usize>>,
     /// Positions of the other routes.
     for_any_host: Vec<usize>,
@@ -44,6 +50,7 @@ pub(crate) struct Routes {
 pub(crate) struct Route {
     declared: table::Route,
     rule: Rule<Regex>,
+    /// Rule that recognises the requests of uptime monitors.
     monitor: Option<Rule<Regex>>,
     pub(crate) actions: Vec<Action>,
     /// Its tasks, or why it has none.
@@ -63,7 +70,23 @@ pub(crate) fn compile_regex(text: &str) -> Result<Regex> {
     Ok(RegexBuilder::new(text).size_limit(MAX_REGEX_BYTES).build()?)
 }
 
+fn compile_rule(rule: &Rule) -> Result<Rule<Regex>> {
+    rule.convert_regexes(&|text: &String| compile_regex(text))
+}
+
+/// Returns a replacement for a rule that cannot be compiled. It matches all requests for the rule's hosts, or
+/// all requests at all if the rule is not limited to hosts. So the route's requests are refused, instead of
+/// falling through to another route that lacks its protection.
+fn widen_rule(rule: &Rule) -> Rule<Regex> {
+    match rule.find_host_limit() {
+        Some(hosts) => Rule::Any(hosts.into_iter().map(|host| Rule::Host(host.to_owned())).collect()),
+        None => Rule::All(Vec::new()),
+    }
+}
+
 impl Route {
+    /// Compiles a route. If a part cannot be compiled, the route still exists but has no tasks, and a message
+    /// is added to `problems`.
     fn compile(
         declared: table::Route,
         pools: &mut Pools,
@@ -77,42 +100,35 @@ impl Route {
             }
             RouteTarget::Broken(reason) => Err(Unusable(reason.clone())),
         };
-        let mut report = |error: anyhow::Error| {
+        let mut mark_unusable = |error: anyhow::Error| {
             let cause = format!("{error:#}");
             problems.push(format!("route {} of stack {}: {cause}", declared.name, declared.stack));
             pool = Err(Unusable(cause));
         };
-        let actions = declared
-            .steps
-            .iter()
-            .map(|step| Action::compile(step, pools))
-            .collect::<Result<_, _>>()
-            .map_err(&mut report)
-            .unwrap_or_default();
-        let monitor =
-            if let RouteTarget::Tasks(backend) = &declared.target { backend.monitor.as_ref() } else { None };
-        let monitor = monitor.map(|rule| rule.convert_regexes(&|text: &String| compile_regex(text)));
-        let monitor = monitor.transpose().map_err(&mut report).unwrap_or_default();
-        let rule = declared
-            .rule
-            .convert_regexes(&|text: &String| compile_regex(text))
-            .map_err(report)
-            .unwrap_or_else(|()| {
-                // Its requests must not go to a route without its protection, so it keeps all that may be its
-                // own.
-                let limit_to = |hosts: Vec<&str>| {
-                    Rule::Any(hosts.into_iter().map(|host| Rule::Host(host.to_owned())).collect())
-                };
-                declared.rule.find_host_limit().map_or(Rule::All(Vec::new()), limit_to)
-            });
-        let backend =
-            if let RouteTarget::Tasks(backend) = &declared.target { backend.name.as_str() } else { "" };
-        let counts = counts_by_route.open([&declared.stack, &declared.name, backend].map(str::to_owned));
+        let actions: Result<Vec<Action>> =
+            declared.steps.iter().map(|step| Action::compile(step, pools)).collect();
+        let actions = actions.unwrap_or_else(|error| {
+            mark_unusable(error);
+            Vec::new()
+        });
+        let backend = if let RouteTarget::Tasks(backend) = &declared.target { Some(backend) } else { None };
+        let monitor = backend.and_then(|backend| backend.monitor.as_ref());
+        let monitor = monitor.map(compile_rule).transpose().unwrap_or_else(|error| {
+            mark_unusable(error);
+            None
+        });
+        let rule = compile_rule(&declared.rule).unwrap_or_else(|error| {
+            mark_unusable(error);
+            widen_rule(&declared.rule)
+        });
+        let backend_name = backend.map_or("", |backend| backend.name.as_str());
+        let names = [declared.stack.as_str(), declared.name.as_str(), backend_name];
+        let counts = counts_by_route.open(names.map(str::to_owned));
         Route { declared, rule, monitor, actions, pool, counts }
     }
 
     /// Returns whether a request comes from an uptime monitor.
-    pub(crate) fn is_of_monitor(&self, head: &Parts, origin: &Origin, address: IpAddr) -> bool {
+    pub(crate) fn is_from_monitor(&self, head: &Parts, origin: &Origin, address: IpAddr) -> bool {
         self.monitor.as_ref().is_some_and(|rule| {
             MatchInput { head, host: &origin.host(), path: head.uri.path(), address }.matches(rule)
         })
@@ -124,8 +140,8 @@ impl Route {
 }
 
 impl Routes {
-    /// Prepares a table. Routes that have not changed keep their state. Also returns the problems of new
-    /// routes.
+    /// Compiles a table. Unchanged routes are taken from `previous`, and so keep their state, such as rate
+    /// limits. Also returns the problems of the new and changed routes.
     pub(crate) fn compile(
         table: Table,
         previous: &Routes,
@@ -143,14 +159,17 @@ impl Routes {
             .map(|new| known.remove(&(&*new.stack, &*new.name)).filter(|old| old.declared == *new).cloned())
             .collect();
         for (position, (declared, unchanged)) in table.routes.into_iter().zip(unchanged).enumerate() {
-            match declared
+            // The index contains exact names, so a route with a wildcard host is tried for any host.
+            let exact_hosts = declared
                 .rule
                 .find_host_limit()
-                .filter(|hosts| !hosts.iter().any(|host| host.starts_with('*')))
-            {
-                Some(hosts) => hosts
-                    .into_iter()
-                    .for_each(|host| routes.by_host.entry(host.to_owned()).or_default().push(position)),
+                .filter(|hosts| !hosts.iter().any(|host| host.starts_with('*')));
+            match exact_hosts {
+                Some(hosts) => {
+                    for host in hosts {
+                        routes.by_host.entry(host.to_owned()).or_default().push(position);
+                    }
+                }
                 None => routes.for_any_host.push(position),
             }
             routes.all.push(unchanged.unwrap_or_else(|| {
@@ -160,8 +179,8 @@ impl Routes {
         (routes, problems)
     }
 
-    /// Returns why load balancers should send no requests to this node. A table that cannot be read leaves no
-    /// routes.
+    /// Returns why load balancers should send no requests to this node. The proxy also has no routes after it
+    /// has received a table that it cannot read.
     pub(crate) fn find_unhealthy_reason(&self) -> Option<&'static str> {
         if self.is_draining { Some("draining") } else { self.all.is_empty().then_some("no routes") }
     }
@@ -173,6 +192,7 @@ impl Routes {
             (if is_https { route.serves_https } else { route.serves_http }) && subject.matches(&route.rule)
         };
         let of_host = self.by_host.get(subject.host).and_then(|positions| positions.iter().find(matches));
+        // A route for any host wins only if it precedes the host's own route in the table.
         let earlier = self
             .for_any_host
             .iter()

@@ -18,7 +18,7 @@ use crate::{
     upstream::Pools,
 };
 
-/// Largest number of passwords that a thread checks at the same time.
+/// Number of blocking threads of each worker. They only check passwords for basic authentication.
 const BLOCKING_THREADS: usize = 1;
 
 /// State of the process.
@@ -32,12 +32,13 @@ pub(crate) struct Proxy {
     /// Counts for the requests without a route.
     pub(crate) unrouted: Arc<RouteCounts>,
     pub(crate) workers: Vec<Worker>,
-    /// True once another process accepts the new connections.
+    /// True once a new proxy process has taken over the listening sockets. This process then only finishes
+    /// its open connections.
     pub(crate) is_retiring: AtomicBool,
 }
 
-/// Thread for connections. A request stays on one thread from its client to its task, which saves waking
-/// others.
+/// Thread that serves connections, with its own single-threaded runtime. A request stays on one thread from
+/// its client to its task, which avoids waking other threads.
 pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) runtime: Handle,

@@ -1,4 +1,5 @@
-//! HTTP's basic authentication, with the hashes of `htpasswd`.
+//! Middleware for HTTP basic authentication. It accepts the password hashes of `htpasswd`: bcrypt, md5crypt
+//! and SHA-1.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -18,21 +19,26 @@ use crate::{
     request::{Exchange, Refusal, remove_with_lookalikes},
 };
 
-/// Largest length of a user's name and password together. The time for MD5 grows with it.
+/// Largest length of a user's name and password together. The limit bounds the time for md5crypt, which grows
+/// with the password.
 const MAX_CREDENTIALS_LENGTH: usize = 512;
-/// Largest number of remembered credentials. bcrypt ignores the end of a long password, so a user can have
-/// many.
+/// Largest number of cached credentials. The number of users is no bound: bcrypt ignores the end of a long
+/// password, so one user can have many valid passwords.
 const MAX_REMEMBERED: usize = 1024;
 
 pub(crate) struct BasicAuth {
+    /// Pairs of user name and password hash.
     users: Vec<(String, String)>,
+    /// Value of `WWW-Authenticate`.
     challenge: HeaderValue,
     removes_header: bool,
+    /// Header in which the task receives the user's name.
     user_header: Option<HeaderName>,
-    /// Hashes of accepted credentials. Browsers send them with each request, and the check is slow on
-    /// purpose.
+    /// Cache with the SHA-256 digests of accepted credentials. Browsers send them with each request, and
+    /// password hashes are slow on purpose.
     accepted: Mutex<HashSet<Vec<u8>>>,
-    /// Guessed passwords get one thread, and delay only clients who log in at this route.
+    /// Allows one password check at a time. So guessing passwords occupies at most one thread, and delays
+    /// only the logins at this route.
     checks: Arc<Semaphore>,
 }
 
@@ -48,7 +54,7 @@ impl BasicAuth {
         })
     }
 
-    /// Returns the response that asks for a password, unless the request has a right one.
+    /// Returns a response with the status 401, or `None` if the request has valid credentials.
     pub(super) async fn check(&self, exchange: &mut Exchange<'_>) -> Option<Response<ResponseBody>> {
         let headers = &mut exchange.head.headers;
         let credentials = headers.get(header::AUTHORIZATION).and_then(decode_credentials);
@@ -71,30 +77,38 @@ impl BasicAuth {
         }
         if let Some(name) = &self.user_header {
             remove_with_lookalikes(headers, name.as_str());
-            headers.extend(parse_value(user).map(|user| (name.clone(), user)));
+            if let Ok(value) = parse_value(user) {
+                headers.insert(name.clone(), value);
+            }
         }
         None
     }
 
+    /// Returns the name of the user if `credentials`, which have the form `NAME:PASSWORD`, are valid.
     async fn find_user(&self, mut credentials: Vec<u8>) -> Option<&str> {
-        let key = digest(&SHA256, &credentials).as_ref().to_vec();
-        let password = credentials.split_off(credentials.iter().position(|byte| *byte == b':')?).split_off(1);
-        let user = self.users.iter().find(|(name, _)| name.as_bytes() == credentials);
-        if !self.accepted.lock().contains(&key) {
-            // The turn lasts until the check has ended, even if the client leaves.
-            let turn = self.checks.clone().acquire_owned().await;
-            // An unknown user takes as long as a known one. An earlier request may have had the same
-            // credentials.
+        let cache_key = digest(&SHA256, &credentials).as_ref().to_vec();
+        let colon = credentials.iter().position(|byte| *byte == b':')?;
+        let password = credentials.split_off(colon + 1);
+        let user = self.users.iter().find(|(name, _)| name.as_bytes() == &credentials[..colon]);
+        if !self.accepted.lock().contains(&cache_key) {
+            let permit = self.checks.clone().acquire_owned().await;
+            // For an unknown user, the first user's hash is checked, so that the response time does not
+            // reveal which users exist. The result is still `None`, because `user` is.
             let hash = user.or(self.users.first())?.1.clone();
-            if !self.accepted.lock().contains(&key)
-                && !tokio::task::spawn_blocking(move || turn.is_ok_and(|_turn| is_password(&password, &hash)))
-                    .await
-                    .ok()?
-            {
-                return None;
+            // Another request with the same credentials may have been checked during the wait for the permit.
+            let was_accepted_meanwhile = self.accepted.lock().contains(&cache_key);
+            if !was_accepted_meanwhile {
+                // The permit moves into the closure, so it is held until the check ends, even if the client
+                // disconnects.
+                let check = move || permit.is_ok_and(|_permit| matches_hash(&password, &hash));
+                if !tokio::task::spawn_blocking(check).await.ok()? {
+                    return None;
+                }
             }
             let mut accepted = self.accepted.lock();
-            accepted.extend(user.is_some().then_some(key));
+            if user.is_some() {
+                accepted.insert(cache_key);
+            }
             if accepted.len() > MAX_REMEMBERED {
                 accepted.clear();
             }
@@ -111,7 +125,9 @@ fn decode_credentials(value: &HeaderValue) -> Option<Vec<u8>> {
         .filter(|decoded| scheme.eq_ignore_ascii_case("basic") && decoded.len() <= MAX_CREDENTIALS_LENGTH)
 }
 
-fn is_password(password: &[u8], hash: &str) -> bool {
+/// Returns whether a password matches a hash of one of these forms: `$apr1$SALT$SUM` or `$1$SALT$SUM`
+/// (md5crypt), `{SHA}BASE64`, or otherwise bcrypt.
+fn matches_hash(password: &[u8], hash: &str) -> bool {
     let (computed, stored) = match hash.split('$').collect::<Vec<_>>()[..] {
         ["", kind @ ("apr1" | "1"), salt, stored] => {
             (compute_md5_crypt(password, &format!("${kind}$"), salt.as_bytes()), stored)
@@ -124,17 +140,22 @@ fn is_password(password: &[u8], hash: &str) -> bool {
     computed.as_bytes().ct_eq(stored.as_bytes()).into()
 }
 
-/// Returns the last part of a hash of md5crypt, which `htpasswd` uses by default. The libraries with Apache's
-/// variant are not maintained.
+/// Returns the `SUM` of an md5crypt hash `$apr1$SALT$SUM`, which `htpasswd` creates by default. `magic` is
+/// `$apr1$` or `$1$`. All steps and constants are fixed by that algorithm. It is implemented here because the
+/// libraries for Apache's variant are not maintained.
 fn compute_md5_crypt(password: &[u8], magic: &str, salt: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     const GROUPS: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
+    // The initial digest covers password, magic and salt, then bytes of a second digest, and then one byte
+    // for each bit of the password's length.
     let mut input = [password, magic.as_bytes(), salt].concat();
     input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
     let bits = std::iter::successors(Some(password.len()), |length| Some(length >> 1))
         .take_while(|length| *length > 0);
     input.extend(bits.map(|length| if length & 1 == 1 { 0 } else { password[0] }));
     let mut sum = Md5::digest(input);
+    // Each round hashes the previous digest with the password and the salt, in an order that depends on the
+    // round.
     for round in 0..1000 {
         let (first, last) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
         sum = Md5::digest(
@@ -147,6 +168,8 @@ fn compute_md5_crypt(password: &[u8], magic: &str, salt: &[u8]) -> String {
             .concat(),
         );
     }
+    // The 16 bytes of the digest are permuted into groups, and each group is written in base 64, lowest digit
+    // first.
     let encode = |group: &[usize]| {
         let number = group.iter().fold(0, |number, index| number << 8 | usize::from(sum[*index]));
         (0..=group.len()).map(move |digit| char::from(ALPHABET[number >> (6 * digit) & 63]))

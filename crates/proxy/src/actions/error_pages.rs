@@ -1,4 +1,4 @@
-//! Replaces responses with pages of another service.
+//! Middleware that replaces error responses with pages from another service, like Traefik's `errors`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ pub(crate) struct ErrorPages {
     pool: Arc<Pool>,
 }
 
-/// Parts of a request that the request for its page needs.
+/// Copy of the parts of a client's request that are needed to request its error page.
 pub(super) struct OriginalRequest {
     target: Uri,
     headers: HeaderMap,
@@ -28,7 +28,8 @@ pub(super) struct OriginalRequest {
 
 impl OriginalRequest {
     pub(super) fn copy(head: &Parts) -> Self {
-        // These would make the service wait for a body, or send something else than the whole page.
+        // The omitted headers would make the service wait for a body, or respond with less than the whole
+        // page.
         let is_passed = |name: &str| {
             !name.starts_with("if-")
                 && !matches!(name, "content-length" | "expect" | "connection" | "upgrade" | "range")
@@ -46,24 +47,29 @@ impl ErrorPages {
         ErrorPages { settings: settings.clone(), pool: pools.open(&settings.backend.pool) }
     }
 
-    /// Returns the page that replaces a response, if it has one and the service delivers it.
+    /// Returns the page that replaces a response with this `status` and these `headers`. Returns `None` if
+    /// the response is kept: its status is not configured, it is for gRPC, or the page cannot be fetched.
     pub(super) async fn fetch(
         &self,
         original: OriginalRequest,
-        (status, headers): (StatusCode, &HeaderMap),
+        status: StatusCode,
+        headers: &HeaderMap,
         record: &mut Record,
     ) -> Option<Response<ResponseBody>> {
         let settings = &self.settings;
         let code = status.as_u16();
-        let contains = |(first, last): &(u16, u16)| (*first..=*last).contains(&code);
-        if !settings.statuses.iter().any(contains) || record.is_grpc() {
+        let contains_code = |(first, last): &(u16, u16)| (*first..=*last).contains(&code);
+        if !settings.statuses.iter().any(contains_code) || record.is_grpc() {
             return None;
         }
-        let shown = settings.rewrites.iter().find(|(range, _)| contains(range)).map_or(code, |(_, to)| *to);
+        // `rewrites` maps ranges of statuses to the status that the client receives instead.
+        let new_code =
+            settings.rewrites.iter().find(|(range, _)| contains_code(range)).map_or(code, |(_, to)| *to);
         let url: String = form_urlencoded::byte_serialize(original.target.to_string().as_bytes()).collect();
+        // `query` is the path of the page with placeholders, such as `/{status}.html`.
         let target = settings
             .query
-            .replace("{status}", &shown.to_string())
+            .replace("{status}", &new_code.to_string())
             .replace("{originalStatus}", &code.to_string());
         let mut request = Request::new(RequestBody::default());
         *request.uri_mut() = target.replace("{url}", &url).parse().ok()?;
@@ -73,9 +79,10 @@ impl ErrorPages {
             preferred: None,
             replaces_host: settings.backend.replaces_host,
             uses_grpc: false,
-            is_of_monitor: false,
+            is_from_monitor: false,
         };
-        // The log names the task that has caused the error.
+        // The access log must name the task that has caused the error. `upstream::send` overwrites
+        // `record.server`, so it is saved and restored.
         let server = record.server.take();
         let page = tokio::time::timeout(PAGE_TIMEOUT, upstream::send(&delivery, request, record)).await;
         record.server = server;
@@ -84,13 +91,13 @@ impl ErrorPages {
             return None;
         };
         remove_hop_headers(page.headers_mut());
-        *page.status_mut() = StatusCode::from_u16(shown).ok()?;
-        // Without the first of these, a browser would not ask for a password.
+        *page.status_mut() = StatusCode::from_u16(new_code).ok()?;
+        // These headers of the original response are kept. Without `WWW-Authenticate`, a browser would not
+        // ask for a password.
         for name in [header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
-            headers
-                .get_all(&name)
-                .iter()
-                .for_each(|value| _ = page.headers_mut().append(&name, value.clone()));
+            for value in headers.get_all(&name) {
+                page.headers_mut().append(&name, value.clone());
+            }
         }
         Some(page)
     }

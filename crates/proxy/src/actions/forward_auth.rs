@@ -1,4 +1,8 @@
-//! Asks another service whether a request may pass.
+//! Middleware that asks an authentication service whether a request may pass, like Traefik's `forwardauth`.
+//!
+//! The service receives a GET request with the client's headers. If it responds with 2xx, selected headers of
+//! its response, such as the user's name, are added to the client's request, which then continues to its
+//! task. Any other response, such as a redirect to a login page, is returned to the client.
 
 use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -45,16 +49,16 @@ impl ForwardAuth {
         })
     }
 
-    /// Returns the response of the service, unless it lets the request pass.
+    /// Returns `None` if the service lets the request pass, and otherwise the service's response.
     pub(super) async fn ask(&self, exchange: &mut Exchange<'_>) -> Outcome {
         let delivery = Delivery {
             pool: &self.pool,
             preferred: None,
             replaces_host: false,
             uses_grpc: false,
-            is_of_monitor: false,
+            is_from_monitor: false,
         };
-        let asking = upstream::send(&delivery, self.create_question(exchange), exchange.record);
+        let asking = upstream::send(&delivery, self.create_auth_request(exchange), exchange.record);
         let mut response = tokio::time::timeout(ANSWER_TIMEOUT, asking).await.map_err(|_| {
             let service = &self.settings.authority;
             let seconds = ANSWER_TIMEOUT.as_secs();
@@ -65,33 +69,13 @@ impl ForwardAuth {
         if !response.status().is_success() {
             return Ok(Some(response));
         }
-        // The task relies on these headers, so the client's own never pass.
-        let headers = &mut exchange.head.headers;
-        self.settings.response_headers.iter().for_each(|name| remove_with_lookalikes(headers, name));
-        let forged: Vec<_> = headers
-            .keys()
-            .filter(|name| self.matches_regex(&name.as_str().replace('_', "-")))
-            .cloned()
-            .collect();
-        forged.into_iter().for_each(|name| drop(headers.remove(name)));
-        for (name, value) in response.headers() {
-            if self.matches_regex(name.as_str())
-                || self.settings.response_headers.iter().any(|wanted| name == wanted.as_str())
-            {
-                headers.append(name, value.clone());
-            }
-        }
-        let is_wanted = |cookie: &&HeaderValue| {
-            self.settings
-                .response_cookies
-                .iter()
-                .any(|name| cookie.as_bytes().starts_with(format!("{name}=").as_bytes()))
-        };
+        self.copy_identity_headers(response.headers(), &mut exchange.head.headers);
+        let cookies = response.headers().get_all(header::SET_COOKIE).iter();
         exchange
-            .notes
+            .response_context
             .cookies
-            .extend(response.headers().get_all(header::SET_COOKIE).iter().filter(is_wanted).cloned());
-        // A connection can only be used again if its response was read.
+            .extend(cookies.filter(|cookie| self.is_passed_cookie(cookie)).cloned());
+        // The body is read and discarded, because only then can the connection be reused.
         let read_body = async {
             while let Some(Ok(_)) = poll_fn(|cx| Pin::new(response.body_mut()).poll_frame(cx)).await {}
         };
@@ -99,13 +83,45 @@ impl ForwardAuth {
         Ok(None)
     }
 
-    /// The host and the length belong to the request, whatever the expression says.
+    /// Copies the configured headers from the service's response to the client's request. The task trusts
+    /// these headers, so any that the client has sent are removed first, also those with `_` instead of `-`.
+    fn copy_identity_headers(&self, response_headers: &HeaderMap, request_headers: &mut HeaderMap) {
+        let listed_names = &self.settings.response_headers;
+        for name in listed_names {
+            remove_with_lookalikes(request_headers, name);
+        }
+        let forged: Vec<_> = request_headers
+            .keys()
+            .filter(|name| self.matches_regex(&name.as_str().replace('_', "-")))
+            .cloned()
+            .collect();
+        for name in forged {
+            request_headers.remove(name);
+        }
+        for (name, value) in response_headers {
+            if self.matches_regex(name.as_str()) || listed_names.iter().any(|listed| name == listed.as_str())
+            {
+                request_headers.append(name, value.clone());
+            }
+        }
+    }
+
+    /// Returns whether a `Set-Cookie` value of the service is added to the response for the client.
+    fn is_passed_cookie(&self, cookie: &HeaderValue) -> bool {
+        let names = &self.settings.response_cookies;
+        names.iter().any(|name| cookie.as_bytes().starts_with(format!("{name}=").as_bytes()))
+    }
+
+    /// Returns whether the regular expression for identity headers selects a header. It never selects `Host`
+    /// and `Content-Length`, which must keep describing the client's request.
     fn matches_regex(&self, name: &str) -> bool {
         !matches!(name, "host" | "content-length")
             && self.header_regex.as_ref().is_some_and(|regex| regex.is_match(name))
     }
 
-    fn create_question(&self, exchange: &Exchange<'_>) -> Request<RequestBody> {
+    /// Builds the request to the service. It has no body, and contains the configured headers of the client's
+    /// request, or all of them if none are configured.
+    fn create_auth_request(&self, exchange: &Exchange<'_>) -> Request<RequestBody> {
         let head = &exchange.head;
         let wanted = &self.settings.request_headers;
         let is_passed = |name: &str| match name {
@@ -116,11 +132,14 @@ impl ForwardAuth {
                     || wanted.iter().any(|other| other == name)
             }
         };
+        // `Proxy-Authorization` was removed from the request as a hop-by-hop header, but the service may need
+        // it.
         let credentials = exchange.origin.proxy_credentials.iter().map(|value| (&PROXY_AUTHORIZATION, value));
         let passed = head.headers.iter().chain(credentials).filter(|(name, _)| is_passed(name.as_str()));
         let mut headers: HeaderMap = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
         headers.insert(header::HOST, self.host.clone());
-        // The service must decide about this request, whatever a load balancer has passed on from the client.
+        // The service must decide about the request that the proxy is going to forward. So these headers are
+        // overwritten, even if a trusted load balancer has sent them.
         headers.insert("x-forwarded-host", exchange.origin.authority.clone());
         for (name, value) in
             [("x-forwarded-method", head.method.to_string()), ("x-forwarded-uri", head.uri.to_string())]

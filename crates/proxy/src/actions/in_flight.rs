@@ -1,4 +1,5 @@
-//! Limits the number of requests that are served at the same time.
+//! Middleware that limits the number of concurrent requests, like Traefik's `inflightreq`. The limit applies
+//! to each group of requests: those with the same host, the same client, or the same value of a header.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -35,6 +36,7 @@ impl InFlightLimit {
     pub(super) fn admit(&self, exchange: &mut Exchange<'_>) -> Result<(), Refusal> {
         let key = match &self.group {
             RequestGroup::Host => exchange.origin.host().as_bytes().to_vec(),
+            // `group_address` treats all addresses of an IPv6 /64 as one client.
             RequestGroup::Client => group_address(exchange.origin.address).to_string().into_bytes(),
             RequestGroup::Header(name) => {
                 exchange.head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes).to_vec()

@@ -1,4 +1,9 @@
-//! Limits the rate of each client's requests.
+//! Middleware that limits the rate of each client's requests, with the generic cell rate algorithm (a leaky
+//! bucket).
+//!
+//! Each client has a time, `used_until`. Each allowed request moves that time one `interval` further into the
+//! future. A request is refused while the time is more than `credit` ahead of now, so `credit` determines the
+//! burst.
 
 use std::{
     collections::HashMap,
@@ -30,19 +35,24 @@ pub(crate) struct RateLimit {
 }
 
 impl RateLimit {
+    /// Allows `average` requests in `period` milliseconds, and `burst` requests at once. The first request of
+    /// a burst needs no credit.
     pub(super) fn new(average: u32, period: u64, burst: u32) -> Self {
         let interval = (Duration::from_millis(period) / average.max(1)).min(MAX_INTERVAL);
         RateLimit { interval, credit: interval * burst.saturating_sub(1), used_until: Mutex::default() }
     }
 
-    /// Returns the response for a client that has sent too many requests.
+    /// Returns a response with the status 429 if the client has sent too many requests, and otherwise counts
+    /// the request.
     pub(super) fn check(&self, exchange: &mut Exchange<'_>) -> Option<Response<ResponseBody>> {
+        // `group_address` treats all addresses of an IPv6 /64 as one client.
         let client = group_address(exchange.origin.address);
         let mut clients = self.used_until.lock();
         let now = Instant::now();
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, end| *end > now);
-            // This must free enough to be rare.
+            // If the scan has freed too little, it would soon be repeated. So all clients are forgotten
+            // instead.
             if clients.len() > MAX_CLIENTS / 2 {
                 clients.clear();
             }

@@ -1,7 +1,7 @@
 //! Middlewares that change the path of a request, or redirect it.
 
 use anyhow::Result;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode, request::Parts};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use regex::Regex;
 use wharf_routes::step::Replacement;
@@ -12,7 +12,8 @@ use crate::{
     routes::compile_regex,
 };
 
-/// Characters that a label may have, but a path may not.
+/// Characters that are percent-encoded in a changed path. A configured prefix or replacement may contain
+/// them, but the path of a URL may not.
 const UNSAFE_IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'?').add(b'#').add(b'<').add(b'>').add(b'`');
 
 /// Change of a request's URL.
@@ -23,6 +24,41 @@ pub(crate) enum Rewrite {
     StripRegex(Vec<Regex>),
     AddPrefix(String),
     Replace { regex: Regex, text: String },
+}
+
+/// Result of a middleware that changes the path.
+struct PathChange<'a> {
+    new_path: String,
+    /// Name and value of a header that tells the task about the original path.
+    header: Option<(&'static str, &'a str)>,
+}
+
+impl<'a> PathChange<'a> {
+    /// Removes the first `length` bytes of a path.
+    fn strip(path: &'a str, length: usize) -> Self {
+        PathChange {
+            new_path: path[length..].to_owned(),
+            header: Some(("x-forwarded-prefix", &path[..length])),
+        }
+    }
+
+    fn apply(&self, head: &mut Parts) -> Result<(), Refusal> {
+        let path = format!("/{}", utf8_percent_encode(self.new_path.trim_start_matches('/'), UNSAFE_IN_PATH));
+        // The change can create a `..` segment, so the path is checked again. For example, stripping `/api`
+        // from `/api../admin` leaves `/../admin`.
+        if path.split('/').any(|segment| percent_decode_str(segment).eq(*b".."))
+            || normalize_path(&path).is_err()
+        {
+            return Err(Refusal::new(StatusCode::BAD_REQUEST, "the changed path has the segment .."));
+        }
+        replace_path(head, &path)?;
+        if let Some((name, text)) = self.header
+            && let Ok(value) = HeaderValue::from_bytes(text.as_bytes())
+        {
+            head.headers.append(name, value);
+        }
+        Ok(())
+    }
 }
 
 impl Rewrite {
@@ -42,16 +78,16 @@ impl Rewrite {
         Ok(Rewrite::Replace { regex: compile_regex(&replacement.regex)?, text: replacement.text.clone() })
     }
 
+    /// Returns a redirect, or changes the path of the request and returns `None`.
     pub(super) fn apply(&self, exchange: &mut Exchange<'_>) -> Outcome {
         let Exchange { head, origin, options, .. } = exchange;
         let uri = head.uri.clone();
-        let current = || origin.format_url(origin.scheme(), origin.port(), &head.uri);
-        let redirect = |url: &str, is_permanent| {
-            (url != current()).then(|| create_redirect(head, url, is_permanent)).transpose()
-        };
         let path = uri.path();
-        let strip =
-            |length: usize| (path[length..].to_owned(), Some(("x-forwarded-prefix", &path[..length])));
+        let current_url = || origin.format_url(origin.scheme(), origin.port(), &uri);
+        // A redirect to the current URL would loop, so the request continues instead.
+        let redirect = |url: &str, is_permanent| {
+            (url != current_url()).then(|| create_redirect(head, url, is_permanent)).transpose()
+        };
         let change = match self {
             Rewrite::RedirectScheme { scheme, port: None, .. } if scheme == origin.scheme() => None,
             Rewrite::RedirectScheme { scheme, port, is_permanent } => {
@@ -60,39 +96,33 @@ impl Rewrite {
                 return redirect(&origin.format_url(scheme, port, &uri), *is_permanent);
             }
             Rewrite::Redirect { regex, text, is_permanent } => {
-                return redirect(&regex.replace_all(&current(), text), *is_permanent);
+                return redirect(&regex.replace_all(&current_url(), text), *is_permanent);
             }
-            Rewrite::StripPrefix(prefixes) => {
-                prefixes.iter().find_map(|prefix| measure_prefix(path, prefix)).map(strip)
-            }
+            Rewrite::StripPrefix(prefixes) => prefixes
+                .iter()
+                .find_map(|prefix| measure_prefix(path, prefix))
+                .map(|length| PathChange::strip(path, length)),
             Rewrite::StripRegex(regexes) => regexes
                 .iter()
                 .find_map(|regex| regex.find(path).filter(|found| found.start() == 0 && !found.is_empty()))
-                .map(|found| strip(found.end())),
-            Rewrite::AddPrefix(prefix) => Some((format!("{prefix}{path}"), None)),
-            Rewrite::Replace { regex, text } => regex
-                .is_match(path)
-                .then(|| (regex.replace_all(path, text).into_owned(), Some(("x-replaced-path", path)))),
+                .map(|found| PathChange::strip(path, found.end())),
+            Rewrite::AddPrefix(prefix) => {
+                Some(PathChange { new_path: format!("{prefix}{path}"), header: None })
+            }
+            Rewrite::Replace { regex, text } => regex.is_match(path).then(|| PathChange {
+                new_path: regex.replace_all(path, text).into_owned(),
+                header: Some(("x-replaced-path", path)),
+            }),
         };
-        let Some((changed, header)) = change else { return Ok(None) };
-        let changed = format!("/{}", utf8_percent_encode(changed.trim_start_matches('/'), UNSAFE_IN_PATH));
-        // `/api../admin` has no segment `..` until its prefix is removed.
-        if changed.split('/').any(|segment| percent_decode_str(segment).eq(*b".."))
-            || normalize_path(&changed).is_err()
-        {
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, "the changed path has the segment .."));
-        }
-        replace_path(head, &changed)?;
-        if let Some((name, Ok(value))) =
-            header.map(|(name, value)| (name, HeaderValue::from_bytes(value.as_bytes())))
-        {
-            head.headers.append(name, value);
+        if let Some(change) = change {
+            change.apply(head)?;
         }
         Ok(None)
     }
 }
 
-/// Returns the length of the beginning of an encoded path that stands for `prefix`.
+/// Returns how many bytes at the start of a percent-encoded path decode to `prefix`, or `None` if the path
+/// does not start with it. For the prefix `/a b`, the path `/a%20b/c` gives 6.
 fn measure_prefix(path: &str, prefix: &str) -> Option<usize> {
     let mut length = 0;
     for wanted in prefix.bytes() {
@@ -100,7 +130,13 @@ fn measure_prefix(path: &str, prefix: &str) -> Option<usize> {
         let is_encoded = rest
             .get(..3)
             .is_some_and(|code| code[0] == b'%' && percent_encoding::percent_decode(code).eq([wanted]));
-        length += if is_encoded { 3 } else { rest.first().filter(|byte| **byte == wanted).map(|_| 1)? };
+        if is_encoded {
+            length += 3;
+        } else if rest.first() == Some(&wanted) {
+            length += 1;
+        } else {
+            return None;
+        }
     }
     path.is_char_boundary(length).then_some(length)
 }

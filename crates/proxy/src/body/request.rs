@@ -1,4 +1,5 @@
-//! Body of a request, with limits for its size and for pauses.
+//! Streams the body of a client's request to a task. It enforces a size limit and a timeout for pauses, and
+//! delays the first read for `Expect: 100-continue`.
 
 use std::{
     pin::Pin,
@@ -24,13 +25,15 @@ use crate::{connection::Activity, record::Record, request::Refusal};
 
 /// Longest pause of a client within a body. Streams of gRPC may pause for any time.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for the `100 Continue` of a task. Some never send it, and curl gives up after a second.
-const CONSENT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest wait for a task's `100 Continue`. Some servers never send it, and curl stops waiting for it after
+/// a second.
+const CONTINUE_TIMEOUT: Duration = Duration::from_millis(500);
 const INCOMPLETE: (StatusCode, &str) =
     (StatusCode::BAD_REQUEST, "the body is invalid, or the client has not sent all of it");
 const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than the limit");
 
-/// Progress of a body, which its request sees, too.
+/// Progress of a body. It is shared with the request's `Record`, because the body itself is handed over to
+/// hyper.
 #[derive(Default)]
 pub(crate) struct Upload {
     pub(crate) bytes: AtomicU64,
@@ -38,7 +41,7 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// Returns the refusal if the client is to blame for the end of the request.
+    /// Returns the error for the client if its own body has made the request fail.
     pub(crate) fn find_refusal(&self) -> Option<Refusal> {
         self.failure.get().map(|(status, cause)| Refusal::new(*status, *cause))
     }
@@ -50,14 +53,16 @@ pub(crate) struct RequestBody(Option<Box<Reading>>);
 
 struct Reading {
     incoming: Incoming,
+    /// Marks the client's connection as in use while the body is read.
     activity: Activity,
     upload: Arc<Upload>,
     max_bytes: u64,
     is_http2: bool,
     may_pause: bool,
+    /// Timer for [`PAUSE_TIMEOUT`], which runs while the client sends nothing.
     pause: Option<Pin<Box<Sleep>>>,
-    /// Wait that precedes the first read.
-    consent: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    /// Wait for the task's `100 Continue`, which precedes the first read.
+    continue_wait: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl RequestBody {
@@ -74,26 +79,29 @@ impl RequestBody {
                 is_http2: record.is_http2(),
                 may_pause,
                 pause: None,
-                consent: None,
+                continue_wait: None,
             })
         }))
     }
 
-    /// Delays the first read until the result is notified. That read tells a client with
-    /// `Expect: 100-continue` to send the body.
-    pub(crate) fn await_consent(&mut self) -> Arc<Notify> {
-        let consent = Arc::new(Notify::new());
+    /// Delays the first read until the returned `Notify` is notified, or [`CONTINUE_TIMEOUT`] has passed. On
+    /// that read, hyper sends `100 Continue` to the client, so it should follow the task's own `100
+    /// Continue`.
+    pub(crate) fn wait_for_continue(&mut self) -> Arc<Notify> {
+        let continued = Arc::new(Notify::new());
         if let Some(reading) = &mut self.0 {
-            let consent = consent.clone();
-            reading.consent =
-                Some(Box::pin(async move { _ = timeout(CONSENT_TIMEOUT, consent.notified()).await }));
+            let continued = continued.clone();
+            reading.continue_wait =
+                Some(Box::pin(async move { _ = timeout(CONTINUE_TIMEOUT, continued.notified()).await }));
         }
-        consent
+        continued
     }
 
-    /// Returns the body with a limit for its size. Fails if the client has announced more.
+    /// Returns the body with a limit for its size. Fails if the client has announced a larger body.
     pub(crate) fn limit(mut self, max_bytes: u64) -> Result<Self, Refusal> {
-        self.0.iter_mut().for_each(|reading| reading.max_bytes = max_bytes);
+        if let Some(reading) = &mut self.0 {
+            reading.max_bytes = max_bytes;
+        }
         if self.size_hint().lower() > max_bytes {
             Err(Refusal::new(TOO_LARGE.0, TOO_LARGE.1))
         } else {
@@ -104,6 +112,8 @@ impl RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
+        // The connection must know about the unread rest, so that it does not take the rest for the next
+        // request.
         if let Some(reading) = self.0.as_ref().filter(|reading| !reading.incoming.is_end_stream()) {
             reading.activity.0.has_unread_body.store(true, Relaxed);
         }
@@ -119,12 +129,13 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let Some(reading) = &mut self.0 else { return Poll::Ready(None) };
-        if let Some(consent) = &mut reading.consent {
-            ready!(consent.as_mut().poll(cx));
-            reading.consent = None;
+        if let Some(wait) = &mut reading.continue_wait {
+            ready!(wait.as_mut().poll(cx));
+            reading.continue_wait = None;
         }
         let failure = match Pin::new(&mut reading.incoming).poll_frame(cx) {
-            // hyper takes a stream of HTTP/2 that the client has reset without an error for complete.
+            // If the client resets an HTTP/2 stream with `NO_ERROR`, hyper reports an ordinary end, although
+            // the body is incomplete.
             Poll::Ready(None) if reading.is_http2 && !reading.incoming.is_end_stream() => INCOMPLETE,
             Poll::Ready(None) => {
                 self.0 = None;
@@ -133,12 +144,14 @@ impl Body for RequestBody {
             Poll::Ready(Some(Ok(frame))) => {
                 let length = frame.data_ref().map_or(0, |data| data.len() as u64);
                 reading.pause = None;
-                // Trailers of a request have passed no check, and some servers take them for headers.
+                // Trailers are dropped: the proxy has not checked them, and some servers treat them as
+                // headers.
                 if frame.is_trailers() {
                     self.0 = None;
                     return Poll::Ready(None);
                 }
-                if reading.upload.bytes.fetch_add(length, Relaxed) + length <= reading.max_bytes {
+                let total_bytes = reading.upload.bytes.fetch_add(length, Relaxed) + length;
+                if total_bytes <= reading.max_bytes {
                     return Poll::Ready(Some(Ok(frame)));
                 }
                 TOO_LARGE
@@ -150,7 +163,9 @@ impl Body for RequestBody {
                 (StatusCode::REQUEST_TIMEOUT, "the client has paused for too long within the body")
             }
         };
-        Poll::Ready(Some(Err(reading.upload.failure.get_or_init(|| failure).1.into())))
+        // The first failure is stored for `Upload::find_refusal`.
+        let (_, cause) = *reading.upload.failure.get_or_init(|| failure);
+        Poll::Ready(Some(Err(cause.into())))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,5 +1,7 @@
-//! Body of a response. When it is dropped, its request is recorded and its connection to the task can be used
-//! again.
+//! Streams the body of a response to the client, optionally compressed with gzip.
+//!
+//! The body owns the request's `Record` and the connection to the task. So when it is dropped, the request is
+//! logged and counted, and the connection can be reused.
 
 use std::{
     io::{self, Write},
@@ -23,10 +25,11 @@ type PolledFrame = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
 /// Origin of a body.
 pub(crate) enum BodySource {
-    /// The proxy itself; empty once it is sent.
+    /// Text that the proxy itself has generated; empty once it is sent.
     Text(Bytes),
     Http1(Http1Body),
-    /// With a token that counts the request as one of its connection.
+    /// Response of a task over HTTP/2. While the token exists, the request counts as a stream of its
+    /// connection.
     Http2 {
         incoming: Incoming,
         _token: Arc<()>,
@@ -83,6 +86,7 @@ impl BodySource {
 
 impl Gzip {
     fn poll_frame(&mut self, source: &mut BodySource, cx: &mut Context<'_>) -> PolledFrame {
+        // The encoder writes into a `Vec`, and is fed until that has output.
         while self.encoder.get_ref().is_empty() {
             if self.has_ended {
                 return Poll::Ready(None);
@@ -96,8 +100,11 @@ impl Gzip {
                     self.has_ended = true;
                     self.encoder.try_finish()
                 }
-                // The client gets what there is while the task pauses.
-                Poll::Pending if std::mem::take(&mut self.has_input) => self.encoder.flush(),
+                // While the task pauses, the encoder is flushed, so that the client receives all data so far.
+                Poll::Pending if self.has_input => {
+                    self.has_input = false;
+                    self.encoder.flush()
+                }
                 Poll::Pending => return Poll::Pending,
             };
             result?;
@@ -116,15 +123,18 @@ impl Body for ResponseBody {
             Some(gzip) => gzip.poll_frame(source, cx),
             None => source.poll_frame(cx),
         };
-        record.iter_mut().for_each(|record| record.set_waiting(matches!(polled, Poll::Ready(Some(Ok(_))))));
-        match (&polled, record) {
-            (Poll::Ready(Some(Ok(frame))), Some(record)) => {
-                record.response_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+        if let Some(record) = record {
+            // After a frame, the response waits for the client, until hyper polls the body again.
+            record.set_waiting(matches!(polled, Poll::Ready(Some(Ok(_)))));
+            match &polled {
+                Poll::Ready(Some(Ok(frame))) => {
+                    record.response_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+                }
+                Poll::Ready(Some(Err(error))) => {
+                    record.problem = Some(format!("the task has broken off its response: {error}").into());
+                }
+                Poll::Ready(None) | Poll::Pending => {}
             }
-            (Poll::Ready(Some(Err(error))), Some(record)) => {
-                record.problem = Some(format!("the task has broken off its response: {error}").into());
-            }
-            _ => {}
         }
         polled
     }

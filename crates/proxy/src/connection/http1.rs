@@ -27,57 +27,67 @@ use super::{
     CHECK_INTERVAL, HEADER_TIMEOUT, IDLE_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADER_LINES, input_buffer::ENDLESS,
     stream::ClientStream,
 };
-use crate::request;
+use crate::{record::UnreadableRequest, request};
 
-/// A connection whose requests follow each other faster keeps its buffers.
+/// A connection is busy if its next request arrives within this time.
 const BUSY_GAP: Duration = Duration::from_millis(100);
 /// Largest size of a buffer in bytes.
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 
 /// Reason why hyper stops serving a connection.
 enum PauseReason {
+    /// No request is being served.
     Quiet,
-    /// The time for a header is over.
+    /// The deadline for a request's header has passed.
     Late,
+    /// The connection is closed, or has failed.
     Ended(hyper::Result<()>),
 }
 
 /// Serves all requests of a connection. The header of the first one must be complete at `deadline`.
 pub(super) async fn serve(mut stream: ClientStream, deadline: Instant) {
-    // While a header is incomplete: the time by which it must be complete.
-    let mut deadline = Some(deadline);
+    // Time by which the expected header must be complete; `None` while the connection is idle between
+    // requests.
+    let mut header_deadline = Some(deadline);
     let mut is_busy = false;
     loop {
         if !stream.has_unread_bytes() {
             let idle_since = Instant::now();
-            if timeout_at(deadline.unwrap_or(idle_since + IDLE_TIMEOUT), stream.receive()).await
-                != Ok(Some(()))
-            {
-                // With TLS, this tells the client that nothing was cut off.
-                return drop(Box::pin(timeout(CHECK_INTERVAL, stream.shutdown())).await);
+            let wait_until = header_deadline.unwrap_or(idle_since + IDLE_TIMEOUT);
+            let has_received = timeout_at(wait_until, stream.receive()).await == Ok(Some(()));
+            if !has_received {
+                // With TLS, the shutdown tells the client that nothing was cut off.
+                let _ = Box::pin(timeout(CHECK_INTERVAL, stream.shutdown())).await;
+                return;
             }
-            is_busy = deadline.is_none() && idle_since.elapsed() < BUSY_GAP;
+            is_busy = header_deadline.is_none() && idle_since.elapsed() < BUSY_GAP;
         }
-        let served = stream.client.total.load(Relaxed);
-        let Some(returned) = Box::pin(serve_until_quiet(stream, is_busy, &mut deadline)).await else {
+        let activities_before = stream.client.total_activities.load(Relaxed);
+        let Some(returned) = Box::pin(serve_until_quiet(stream, is_busy, &mut header_deadline)).await else {
             return;
         };
         stream = returned;
-        is_busy = stream.has_unread_bytes();
-        // Empty lines before a request are dropped, but they must not keep the connection open forever.
-        let awaits_header = is_busy || stream.client.total.load(Relaxed) == served;
-        deadline = awaits_header.then(|| deadline.unwrap_or_else(|| Instant::now() + HEADER_TIMEOUT));
+        let has_partial_header = stream.has_unread_bytes();
+        is_busy = has_partial_header;
+        // Bytes that lead to no request are empty lines, which are dropped. They start the deadline, too, so
+        // that they cannot keep the connection open forever.
+        let has_served_nothing = stream.client.total_activities.load(Relaxed) == activities_before;
+        header_deadline = if has_partial_header || has_served_nothing {
+            Some(header_deadline.unwrap_or_else(|| Instant::now() + HEADER_TIMEOUT))
+        } else {
+            None
+        };
     }
 }
 
-/// Serves requests, and returns the stream when there is none. Returns `None` if the connection has ended.
+/// Lets hyper serve requests, and returns the stream when no request is open. Returns `None` if the
+/// connection has ended. `header_deadline` is cleared when a request arrives.
 async fn serve_until_quiet(
     stream: ClientStream,
     is_busy: bool,
-    deadline: &mut Option<Instant>,
+    header_deadline: &mut Option<Instant>,
 ) -> Option<ClientStream> {
     let client = stream.client.clone();
-    // After a body of unknown length, only a new start tells where the next request begins.
     let keeps_buffers = AtomicBool::new(is_busy);
     client.body_length.store(ENDLESS, Relaxed);
     let service = service_fn(|request: Request<Incoming>| {
@@ -85,7 +95,11 @@ async fn serve_until_quiet(
         let is_upgrade = request.headers().contains_key(header::UPGRADE);
         let length = if is_upgrade { None } else { request.body().size_hint().exact() };
         client.body_length.store(length.unwrap_or(ENDLESS), Relaxed);
-        keeps_buffers.fetch_and(length.is_some(), Relaxed);
+        // After a body of unknown length, the input buffer cannot find the next request. So even a busy
+        // connection is taken back from hyper, whose unread bytes then show where that request begins.
+        if length.is_none() {
+            keeps_buffers.store(false, Relaxed);
+        }
         request::handle(&client, request)
     });
     let mut builder = Builder::new();
@@ -97,30 +111,33 @@ async fn serve_until_quiet(
         .title_case_headers(true);
     let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut check = pin!(sleep(CHECK_INTERVAL));
-    let mut checked_total = client.total.load(Relaxed);
-    let first_total = checked_total;
+    let initial_activities = client.total_activities.load(Relaxed);
+    let mut activities_at_last_check = initial_activities;
     let pause = poll_fn(|cx| {
         if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
             return Poll::Ready(PauseReason::Ended(result));
         }
-        let total = client.total.load(Relaxed);
-        if total != first_total {
-            *deadline = None;
+        let activities = client.total_activities.load(Relaxed);
+        if activities != initial_activities {
+            *header_deadline = None;
         }
+        // A busy connection pauses only after a check interval without a new request. The loop polls the
+        // timer again after its reset, which registers the waker.
         let mut may_pause = !keeps_buffers.load(Relaxed);
         while check.as_mut().poll(cx).is_ready() {
             check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
-            may_pause |= std::mem::replace(&mut checked_total, total) == total;
+            may_pause |= activities == activities_at_last_check;
+            activities_at_last_check = activities;
         }
         if !may_pause || !client.is_idle() {
             return Poll::Pending;
         }
-        // The rest of a body must never be taken for the next request.
+        // The unread rest of a body must never be taken for the next request, so the connection is closed.
         if client.has_unread_body.load(Relaxed) {
             Pin::new(&mut connection).graceful_shutdown();
             return Pin::new(&mut connection).poll(cx).map(PauseReason::Ended);
         }
-        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        let is_late = header_deadline.is_some_and(|deadline| Instant::now() >= deadline);
         Poll::Ready(if is_late { PauseReason::Late } else { PauseReason::Quiet })
     });
     let pause = pause.await;
@@ -133,14 +150,14 @@ async fn serve_until_quiet(
         PauseReason::Late if !start.is_empty() => {
             let problem =
                 format!("the header of the request is incomplete after {} seconds", HEADER_TIMEOUT.as_secs());
-            client.report_unreadable((0, start), &problem);
+            client.report_unreadable(UnreadableRequest { status: 0, start }, &problem);
         }
         PauseReason::Ended(Err(error)) if error.is_parse() => {
-            // hyper removes a header from its buffer before some checks. The bytes after it do not belong to
-            // the refused request.
+            // Only hyper's own buffer is logged. hyper removes a header from it before some checks, and the
+            // input buffer then begins with later bytes, which do not belong to the refused request.
             let start = &parts.read_buf;
             let (status, problem) = describe_invalid(&error, start);
-            client.report_unreadable((status, start), &problem);
+            client.report_unreadable(UnreadableRequest { status, start }, &problem);
         }
         PauseReason::Late | PauseReason::Ended(_) => {}
     }
@@ -158,6 +175,7 @@ fn describe_invalid(error: &hyper::Error, start: &[u8]) -> (u16, String) {
         );
     }
     let hint = match start {
+        // These bytes begin a TLS handshake record.
         [0x16, 3, ..] => "; the client uses TLS at the port for HTTP",
         _ if start.starts_with(b"PROXY ") => {
             "; if the client is a load balancer, name it in: wharf proxy set --proxy-protocol"

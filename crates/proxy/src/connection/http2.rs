@@ -1,5 +1,8 @@
-//! Serves HTTP/2 to a client. hyper has no timeouts for it, so a check once a second ends a connection that
-//! is idle for too long, or whose client takes no part of its responses.
+//! Serves HTTP/2 to a client. hyper has no timeouts for HTTP/2, so the connection is checked once a second:
+//!
+//! * If it has been idle for too long, or a new proxy process has replaced this one, it is shut down
+//!   gracefully.
+//! * If the client does not complete that shutdown, or accepts no more data of its responses, it is dropped.
 
 use std::{future::poll_fn, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -12,11 +15,11 @@ use super::{
 };
 use crate::request;
 
-/// Time after which a client that takes no part of any response is disconnected.
+/// Time after which a client that accepts no data of any response is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STREAMS: u32 = 250;
-/// Bytes that a client may send ahead, for one request and for all. Uploads that wait must leave room for the
-/// others.
+/// Flow control windows: the bytes that a client may send ahead, for one request and for all requests. The
+/// second is larger, so that a stalled upload does not block the others.
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -27,16 +30,18 @@ pub(super) async fn serve(mut stream: ClientStream) {
     builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES);
     builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     let service = service_fn(|request| {
+        // `InputBuffer` has counted this request when its header arrived. Requests that remain counted were
+        // refused by hyper.
         let count = client.unhandled_streams.load(Relaxed);
         client.unhandled_streams.store(count.saturating_sub(1), Relaxed);
         request::handle(&client, request)
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut last_used = Instant::now();
-    let mut checked_total = 0;
+    let mut activities_at_last_check = 0;
     let mut is_closing = false;
     let mut last_progress = Instant::now();
-    let mut checked_parts = 0;
+    let mut parts_at_last_check = 0;
     loop {
         let serving = poll_fn(|cx| {
             let polled = connection.as_mut().poll(cx);
@@ -46,32 +51,37 @@ pub(super) async fn serve(mut stream: ClientStream) {
             polled
         });
         if let Ok(result) = timeout(CHECK_INTERVAL, serving).await {
-            return result.err().iter().for_each(|error| report_failure(&client, error));
-        }
-        let total = client.total.load(Relaxed);
-        if std::mem::replace(&mut checked_total, total) != total || !client.is_idle() {
-            last_used = Instant::now();
-        }
-        let parts = client.taken_parts.load(Relaxed);
-        if std::mem::replace(&mut checked_parts, parts) != parts
-            || client.waiting_responses.load(Relaxed) == 0
-        {
-            last_progress = Instant::now();
-        }
-        let limit = if total == 0 { HEADER_TIMEOUT } else { IDLE_TIMEOUT };
-        // The client has not confirmed the end, or holds its responses back.
-        if last_used.elapsed() > limit + HEADER_TIMEOUT || last_progress.elapsed() > STALL_TIMEOUT {
+            if let Err(error) = result {
+                report_failure(&client, &error);
+            }
             return;
         }
-        if (last_used.elapsed() > limit || client.slot.proxy.is_retiring())
-            && !std::mem::replace(&mut is_closing, true)
-        {
+        let activities = client.total_activities.load(Relaxed);
+        if activities != activities_at_last_check || !client.is_idle() {
+            last_used = Instant::now();
+        }
+        activities_at_last_check = activities;
+        let parts = client.taken_parts.load(Relaxed);
+        if parts != parts_at_last_check || client.waiting_responses.load(Relaxed) == 0 {
+            last_progress = Instant::now();
+        }
+        parts_at_last_check = parts;
+
+        // A client has less time for its first request than between requests.
+        let idle_limit = if activities == 0 { HEADER_TIMEOUT } else { IDLE_TIMEOUT };
+        let ignores_shutdown = last_used.elapsed() > idle_limit + HEADER_TIMEOUT;
+        if ignores_shutdown || last_progress.elapsed() > STALL_TIMEOUT {
+            return;
+        }
+        if !is_closing && (last_used.elapsed() > idle_limit || client.slot.proxy.is_retiring()) {
+            is_closing = true;
             connection.as_mut().graceful_shutdown();
         }
     }
 }
 
-/// Logs the requests that hyper has refused by itself. It does not tell why.
+/// Logs the requests that hyper has refused by itself. hyper does not report why, so the message lists the
+/// possible causes.
 fn report_unhandled(client: &Client) {
     for _ in 0..client.unhandled_streams.swap(0, Relaxed) {
         let problem = format!(

@@ -1,6 +1,14 @@
-//! Buffers a client's bytes, and passes them to hyper one header or frame at a time, so that each can be
-//! repaired first. In HTTP/1, only hyper determines the length of each body. So two parsers cannot disagree
-//! about the end of a request (request smuggling), and no body is changed.
+//! Buffers a client's bytes, and passes them to hyper one HTTP/1 header or HTTP/2 frame at a time, so that
+//! the module `repair` can first correct requests that hyper would refuse.
+//!
+//! Bytes are *released* when hyper may read them. In HTTP/1, the buffer alternates between two steps:
+//!
+//! 1. It waits for a complete header, repairs it, and releases it.
+//! 2. hyper parses that header, and the request handler stores the length of the body in
+//!    `Client::body_length`. The buffer releases that many bytes unchanged.
+//!
+//! Only hyper determines the length of a body. So two parsers cannot disagree about the end of a request
+//! (request smuggling), and no body is changed.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,8 +20,8 @@ use super::{
     repair::{Frame, HeadSearch, Search, measure_frame, repair_frame, repair_head},
 };
 
-/// Length of a part whose end is unknown: a body in chunks, another protocol, or bytes that hyper will
-/// refuse.
+/// Length of a part whose end is unknown: a chunked body, an upgraded connection, or bytes that hyper will
+/// refuse. Releasing it lets all further bytes pass.
 pub(super) const ENDLESS: u64 = u64::MAX;
 /// Length of the text with which a client begins HTTP/2.
 const PREFACE_LENGTH: u64 = 24;
@@ -22,16 +30,18 @@ const PREFACE_LENGTH: u64 = 24;
 #[derive(Default)]
 pub(super) struct InputBuffer {
     unread: BytesMut,
-    /// Number of bytes that pass unchanged. They may not have arrived yet.
+    /// Number of bytes that hyper may read next. They may not have arrived yet.
     released: u64,
-    /// Part that follows them.
+    /// Part that follows the released bytes.
     next: Part,
 }
 
 enum Part {
+    /// Header of an HTTP/1 request.
     Head(HeadSearch),
+    /// Body of an HTTP/1 request.
     Body,
-    /// With the last stream that the client has opened.
+    /// HTTP/2 frame, with the id of the last stream that the client has opened.
     Frame(u32),
 }
 
@@ -50,8 +60,8 @@ impl InputBuffer {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// Expects the header of a request in HTTP/1, which begins with `bytes`. Without any, this frees the
-    /// buffer.
+    /// Resets the buffer to expect an HTTP/1 header. `bytes` are those that hyper has read but not used, and
+    /// are put before the unread bytes. If there are no bytes at all, the memory is freed.
     pub(super) fn restart(&mut self, bytes: &[u8]) {
         let mut unread = BytesMut::from(bytes);
         unread.extend_from_slice(&self.unread);
@@ -68,7 +78,8 @@ impl InputBuffer {
         self.released = ENDLESS;
     }
 
-    /// Returns whether hyper may read. Otherwise the next part is incomplete.
+    /// Releases the next part if all released bytes were read. Returns whether hyper may read; otherwise the
+    /// next part is still incomplete.
     pub(super) fn release(&mut self, client: &Client) -> bool {
         if self.released == 0 && matches!(self.next, Part::Body) {
             self.released = client.body_length.swap(ENDLESS, Relaxed);
@@ -80,7 +91,8 @@ impl InputBuffer {
         self.released > 0
     }
 
-    /// Repairs the next header if it is complete, and returns its length.
+    /// Repairs the next header if it is complete, and returns its length. Returns `None` if more bytes are
+    /// needed, or if no header is expected.
     fn prepare_head(&mut self) -> Option<u64> {
         let Part::Head(search) = &mut self.next else { return None };
         // Some clients send an empty line after a body.
@@ -92,17 +104,20 @@ impl InputBuffer {
                 Some(self.repair(length, repair_head))
             }
             Search::Incomplete if self.unread.len() <= MAX_HEADER_BYTES as usize => None,
+            // The header is too large or invalid. hyper receives it unchanged, and refuses it.
             Search::Incomplete | Search::Invalid => Some(ENDLESS),
         }
     }
 
-    /// Returns the length of the next frame. One with a target has to be complete.
+    /// Returns the length of the next HTTP/2 frame, or `None` if more bytes are needed. A frame that may
+    /// contain a request's path is repaired first, and so must be complete.
     fn prepare_frame(&mut self, client: &Client) -> Option<u64> {
         let Part::Frame(last_stream) = self.next else { return None };
         let Frame { length, may_have_target, completed_stream } = measure_frame(&self.unread)?;
         if may_have_target && self.unread.len() < length {
             return None;
         }
+        // A complete header with a higher stream id is a new request, and not the trailers of an earlier one.
         if let Some(stream) = completed_stream.filter(|stream| *stream > last_stream) {
             self.next = Part::Frame(stream);
             client.unhandled_streams.fetch_add(1, Relaxed);
@@ -128,7 +143,8 @@ impl InputBuffer {
         }
     }
 
-    /// Takes back what is not released of the bytes that were read straight into a buffer, from `start` on.
+    /// Handles bytes that were read from the socket straight into hyper's `buffer`, from `start` on. The
+    /// released bytes stay there, and the rest is moved into this buffer.
     pub(super) fn keep_excess(&mut self, buffer: &mut ReadBuf<'_>, start: usize) {
         let end = start + self.take_released(buffer.filled().len() - start);
         self.add(&buffer.filled()[end..]);

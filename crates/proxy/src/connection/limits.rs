@@ -1,5 +1,7 @@
-//! Limits the number of connections. The first half of the capacity is open to everybody, because one address
-//! can stand for many people. The second half is kept for clients with few connections, so that no client can
+//! Limits the number of connections.
+//!
+//! While at most half of the capacity is used, there is no limit for each client, because one address can
+//! stand for many people. Beyond that, only clients with few connections are accepted, so that no client can
 //! lock out the others.
 
 use std::{
@@ -21,8 +23,8 @@ const RESERVED_FILES: u64 = 128;
 const FILES_PER_CONNECTION: u64 = 3;
 /// Bytes of the machine's memory for each connection. An idle one needs far less.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
-/// In the second half, a client may have this part of the capacity, but at least as many connections as a
-/// browser opens.
+/// While over half of the capacity is used, a client may have the capacity divided by this number, but at
+/// least [`MIN_PER_CLIENT`] connections, which is enough for a browser.
 const CLIENT_SHARE: u64 = 256;
 const MIN_PER_CLIENT: u64 = 8;
 /// Shortest time between two refusals that are logged.
@@ -96,7 +98,8 @@ pub fn compute_capacity(files: u64, memory: u64) -> u64 {
     (files.saturating_sub(RESERVED_FILES) / FILES_PER_CONNECTION).min(memory / MEMORY_PER_CONNECTION)
 }
 
-/// Returns the address under which a client is counted. With IPv6, it can choose any address of a /64.
+/// Returns the address under which a client is counted. An IPv6 client can choose any address of its /64, so
+/// it is counted under that prefix.
 pub(crate) fn group_address(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

@@ -54,7 +54,8 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         self.task.abort();
-        // The port must be free when the agent gets its answer.
+        // The accept loop owns a copy of the socket. Waiting for its end ensures that the port is free when
+        // the agent receives the reply to its request.
         let _ = self.runtime.block_on(&mut self.task);
     }
 }
@@ -69,7 +70,8 @@ pub(crate) fn set_tcp_options(socket: &impl AsFd) -> io::Result<()> {
 
 async fn accept(proxy: &'static Proxy, entrance: Entrance, listener: tokio::net::TcpListener) {
     loop {
-        // The socket leaves this thread's runtime, because another thread may serve it.
+        // The socket is converted to a std socket, which detaches it from this thread's runtime, because
+        // another thread may serve it.
         match listener.accept().await.and_then(|(socket, address)| Ok((socket.into_std()?, address))) {
             Ok((socket, address)) => {
                 let address = address.ip().to_canonical();

@@ -14,11 +14,11 @@ pub(super) use text::{HeadSearch, Search};
 
 use percent_encoding::percent_encode_byte;
 
-/// Encodes the bytes of a path and query that hyper refuses, although their meaning is clear. Returns `None`
-/// if there are none.
+/// Percent-encodes the bytes of a path and query that hyper refuses, although their meaning is clear. For
+/// example, `/a?b=<c>` becomes `/a?b=%3Cc%3E`. Returns `None` if there are no such bytes.
 fn repair_target(target: &[u8]) -> Option<Vec<u8>> {
-    let is_text = std::str::from_utf8(target).is_ok();
-    if is_text && !target.iter().any(|byte| matches!(byte, b'"' | b'<' | b'>' | b'`')) {
+    let is_utf8 = std::str::from_utf8(target).is_ok();
+    if is_utf8 && !target.iter().any(|byte| matches!(byte, b'"' | b'<' | b'>' | b'`')) {
         return None;
     }
     let mut repaired = Vec::new();
@@ -29,7 +29,7 @@ fn repair_target(target: &[u8]) -> Option<Vec<u8>> {
             b'<' | b'>' => true,
             b'"' => is_query,
             b'`' => !is_query,
-            _ => !is_text && !byte.is_ascii(),
+            _ => !is_utf8 && !byte.is_ascii(),
         };
         if is_refused {
             repaired.extend(percent_encode_byte(byte).bytes());

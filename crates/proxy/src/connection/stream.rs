@@ -1,4 +1,6 @@
-//! Bytes of a connection, with or without TLS.
+//! Byte streams of connections. [`Transport`] hides whether a connection uses TCP, TLS or a Unix socket.
+//! [`ClientStream`] is the stream from which hyper reads a client's requests. It passes them through an
+//! `InputBuffer`, which holds back each header until it is complete and repaired, and then *releases* it.
 
 use std::{
     future::poll_fn,
@@ -19,7 +21,7 @@ use tokio_rustls::TlsStream;
 
 use super::{Client, input_buffer::InputBuffer};
 
-/// Longest time for which the rest of a refused body is read.
+/// Longest time for which the rest of a refused body is read and discarded before the connection is closed.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 
 /// Largest number of bytes that are copied together for one write.
@@ -29,7 +31,7 @@ const MAX_JOINED_BYTES: usize = 2048;
 pub(crate) enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-    /// To the agent, for the console.
+    /// Connection to the agent's socket for the web console.
     Local(UnixStream),
 }
 
@@ -69,7 +71,9 @@ fn poll_send_parts(
     }
     let mut space = [MaybeUninit::uninit(); MAX_JOINED_BYTES];
     let mut joined = ReadBuf::uninit(&mut space);
-    parts.iter().for_each(|part| joined.put_slice(part));
+    for part in parts {
+        joined.put_slice(part);
+    }
     Pin::new(stream).poll_write(cx, joined.filled())
 }
 
@@ -102,8 +106,8 @@ impl AsyncWrite for Transport {
     }
 }
 
-/// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all
-/// is sent.
+/// Connection of a client. It can wait for a request without allocating a buffer, and records in its
+/// [`Client`] whether all output is flushed.
 pub(super) struct ClientStream {
     transport: Transport,
     pub(super) input: InputBuffer,
@@ -152,12 +156,15 @@ impl AsyncRead for ClientStream {
         let stream = self.get_mut();
         while !stream.input.release(&stream.client) {
             if ready!(stream.poll_receive(cx))? == 0 {
+                // The client has closed the connection, so hyper receives the incomplete rest.
                 stream.input.release_all();
             }
         }
         if stream.has_unread_bytes() {
             stream.input.move_to(buffer);
         } else {
+            // Reading straight into hyper's buffer saves a copy. Bytes beyond the released part are taken
+            // back.
             let start = buffer.filled().len();
             ready!(Pin::new(&mut stream.transport).poll_read(cx, buffer))?;
             stream.input.keep_excess(buffer, start);
@@ -193,14 +200,15 @@ impl AsyncWrite for ClientStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.lingering.is_none() {
-            // The client has left. With an error, hyper would not tell why it has refused a request.
+            // An error means that the client has disconnected. It is not returned, because hyper would report
+            // it instead of the reason why it has refused a request.
             if ready!(Pin::new(&mut self.transport).poll_shutdown(cx)).is_err() {
                 return Poll::Ready(Ok(()));
             }
             self.lingering = self.client.has_unread_body.load(Relaxed).then(|| Box::pin(sleep(LINGER_TIME)));
         }
         // Closing a socket with unread bytes resets the connection, and the client would lose the response
-        // that refuses its upload.
+        // that refuses its upload. So the input is discarded until it ends, or the linger time is over.
         while self.lingering.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_pending()) {
             let mut space = [MaybeUninit::uninit(); 16384];
             let mut buffer = ReadBuf::uninit(&mut space);

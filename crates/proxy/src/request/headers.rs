@@ -22,11 +22,13 @@ pub(crate) struct Origin {
     pub(crate) authority: HeaderValue,
     /// True if the client uses TLS, perhaps only up to a load balancer.
     pub(crate) is_https: bool,
-    /// Addresses that trusted proxies have named, the client first.
+    /// Addresses in the `X-Forwarded-For` of a trusted proxy, the original client first. Empty if the peer is
+    /// not a trusted proxy.
     pub(crate) forwarded_for: Vec<IpAddr>,
-    /// Address of the client: the last one that is no trusted proxy.
+    /// Address of the client: the nearest address in the chain of proxies that is not a trusted proxy.
     pub(crate) address: IpAddr,
-    /// Value of `Proxy-Authorization`. Only a service of `forwardauth` gets it.
+    /// Value of `Proxy-Authorization`. Only the authentication service of the middleware `forwardauth`
+    /// receives it.
     pub(crate) proxy_credentials: Option<HeaderValue>,
 }
 
@@ -36,7 +38,8 @@ impl Origin {
         split_port(self.authority.to_str().unwrap_or_default())
     }
 
-    /// Returns the host in the form that rules have.
+    /// Returns the host in the form in which routing rules compare it: lowercase, and without port, brackets
+    /// and trailing dot.
     pub(crate) fn host(&self) -> Cow<'_, str> {
         let host = self.split_authority().0.trim_start_matches('[').trim_end_matches([']', '.']);
         if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -69,8 +72,9 @@ impl Origin {
     }
 }
 
-/// Returns the protocol to which the client wants to switch. That is never HTTP/2, whose requests would pass
-/// no route.
+/// Returns the protocol to which the client wants to switch, such as `websocket`, and the future for its
+/// connection. An upgrade to another HTTP version is ignored, because the requests in that tunnel would
+/// bypass the routes and their middlewares.
 pub(super) fn find_upgrade(head: &mut Parts) -> Option<(HeaderValue, OnUpgrade)> {
     let pending = head.extensions.remove::<OnUpgrade>()?;
     let protocol = head.headers.get(header::UPGRADE)?;
@@ -82,34 +86,37 @@ pub(super) fn find_upgrade(head: &mut Parts) -> Option<(HeaderValue, OnUpgrade)>
     (is_requested && !is_http && protocol.to_str().is_ok()).then(|| (protocol.clone(), pending))
 }
 
-/// Makes a request ready for a task: its target is a path, and its headers name its host and its client.
+/// Checks a request and prepares it for a task:
+///
+/// * An absolute target is reduced to its path and query, and the host is put into `Host`.
+/// * Hop-by-hop headers are removed, and so are claims about the client that no trusted proxy has made.
+/// * `X-Real-IP` and the `X-Forwarded-*` headers are set.
 pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> Result<Origin, Refusal> {
     let invalid = |cause| Refusal::new(StatusCode::BAD_REQUEST, cause);
     let authority =
         find_authority(head).ok_or_else(|| invalid("the request does not name exactly one valid host"))?;
-    let mut encodings = head.headers.get_all(header::TRANSFER_ENCODING).iter();
-    if encodings
-        .next()
-        .is_some_and(|first| !first.as_bytes().eq_ignore_ascii_case(b"chunked") || encodings.next().is_some())
-    {
+    if !has_supported_encoding(&head.headers) {
         return Err(invalid("the request has another transfer encoding than chunked"));
     }
     if head.uri.authority().is_some() {
         head.uri = head.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     }
     let headers = &mut head.headers;
-    let is_trusted = |address: &IpAddr| options.trusted_proxies.iter().any(|range| range.contains(address));
+
     let proxy_credentials = headers.remove(header::PROXY_AUTHORIZATION);
     remove_hop_headers(headers);
+    // HTTP/2 can split the cookies into several headers, but a task that speaks HTTP/1 expects one.
     if head.version == Version::HTTP_2 {
         join_values(headers, header::COOKIE, b"; ");
     }
-    let is_from_proxy = is_trusted(&client.address);
+    let is_from_proxy = is_trusted_proxy(options, client.address);
+    // CGI turns headers into environment variables. `Proxy` would become `HTTP_PROXY` ("httpoxy"), and
+    // `X_Real_IP` would become the same variable as `X-Real-IP`. So these are removed even from a trusted
+    // proxy's request.
     remove_where(headers, |name| {
-        // Programs that get headers as variables take `Proxy` for their own proxy, and cannot tell `_` from
-        // `-`.
         name == "proxy" || (describes_origin(name) && (!is_from_proxy || name.contains('_')))
     });
+    // Up to six headers are added below, and adding to a full map would panic.
     headers.try_reserve(6).map_err(|_| invalid("the request has too many headers"))?;
     let mut origin = Origin {
         authority,
@@ -121,18 +128,7 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     headers.append(FORWARDED_FOR, client.address_text.clone());
     let mut address_text = client.address_text.clone();
     if is_from_proxy {
-        // What comes before an invalid entry is the client's own text.
-        let entries: Vec<&str> = list_items(headers, &FORWARDED_FOR).collect();
-        origin.forwarded_for = entries.iter().rev().skip(1).map_while(|entry| entry.parse().ok()).collect();
-        origin.address = *origin
-            .forwarded_for
-            .iter()
-            .find(|address| !is_trusted(address))
-            .or(origin.forwarded_for.last())
-            .unwrap_or(&client.address);
-        origin.forwarded_for.reverse();
-        origin.is_https |=
-            headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https" || scheme == "wss");
+        adopt_forwarded_client(&mut origin, headers, options);
         address_text = HeaderValue::try_from(origin.address.to_string()).unwrap_or(address_text);
         join_values(headers, FORWARDED_FOR, b", ");
     }
@@ -149,14 +145,46 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     Ok(origin)
 }
 
-/// Returns the host of a request with its port. A task must not be able to read another host from it than the
-/// rules do.
+/// Returns whether a request has either no `Transfer-Encoding`, or only `chunked`.
+fn has_supported_encoding(headers: &HeaderMap) -> bool {
+    let mut encodings = headers.get_all(header::TRANSFER_ENCODING).iter();
+    let Some(first) = encodings.next() else { return true };
+    first.as_bytes().eq_ignore_ascii_case(b"chunked") && encodings.next().is_none()
+}
+
+fn is_trusted_proxy(options: &Options, address: IpAddr) -> bool {
+    options.trusted_proxies.iter().any(|range| range.contains(&address))
+}
+
+/// Takes the client's address and scheme from the headers of a trusted proxy. The last entry of
+/// `X-Forwarded-For` must be that proxy's own address.
+///
+/// With the entries `forged, client, trusted-1, trusted-2`, the result is `client`: the first address from
+/// the right that is not trusted. If all are trusted, it is the leftmost.
+fn adopt_forwarded_client(origin: &mut Origin, headers: &HeaderMap, options: &Options) {
+    let entries: Vec<&str> = list_items(headers, &FORWARDED_FOR).collect();
+    // No proxy writes an invalid entry. So such an entry and all before it come from the client, and are
+    // ignored.
+    let mut nearest_first: Vec<IpAddr> =
+        entries.iter().rev().skip(1).map_while(|entry| entry.parse().ok()).collect();
+    let untrusted = nearest_first.iter().find(|address| !is_trusted_proxy(options, **address));
+    if let Some(address) = untrusted.or(nearest_first.last()) {
+        origin.address = *address;
+    }
+    nearest_first.reverse();
+    origin.forwarded_for = nearest_first;
+    origin.is_https |=
+        headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https" || scheme == "wss");
+}
+
+/// Returns the host of a request with its port. Returns `None` if the host is missing, repeated or malformed,
+/// because a task might then read another host from the request than the routing rules do.
 fn find_authority(head: &Parts) -> Option<HeaderValue> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let authority = match (head.uri.authority(), hosts.next(), hosts.next()) {
         (Some(authority), _, None) => HeaderValue::try_from(authority.as_str()).ok()?,
         (None, Some(host), None) => host.clone(),
-        // Health checks of load balancers often name none.
+        // HTTP/1.0 needs no host, and the health checks of load balancers often send none.
         (None, None, _) if head.version == Version::HTTP_10 => return Some(HeaderValue::from_static("")),
         _ => return None,
     };
@@ -204,16 +232,19 @@ pub(crate) fn remove_with_lookalikes(headers: &mut HeaderMap, name: &str) {
 fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     let unwanted: Vec<HeaderName> =
         headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect();
-    unwanted.into_iter().for_each(|name| drop(headers.remove(name)));
+    for name in unwanted {
+        headers.remove(name);
+    }
 }
 
 /// Removes the headers that concern only one connection (RFC 9110, 7.6.1).
 pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
+    // `Connection` can name further hop-by-hop headers.
     let options =
         list_items(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
     let mut named: Vec<String> = options.map(str::to_ascii_lowercase).collect();
     named.sort_unstable();
-    // With both headers, `Content-Length` does not give the length of the body.
+    // `Transfer-Encoding` overrides `Content-Length`, so that length may be wrong and is removed, too.
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     remove_where(headers, |name| {
         matches!(

@@ -1,4 +1,5 @@
-//! Responses of the proxy itself. Visitors learn what kind of problem there is; its cause is only in the log.
+//! Responses that the proxy generates itself: error pages, redirects, and the answer to health checks. An
+//! error page tells visitors only the kind of problem. Its cause appears only in the access log.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,6 @@
-//! Gives canaries their share of a pool's requests, and counts the answers of both versions for the leader's
-//! verdict.
+//! Splits the requests of a pool (the tasks behind a route) between the old version of a service and its
+//! *canaries*, the first tasks of an update. It counts the errors and latencies of both versions, from which
+//! the leader decides whether the update continues.
 
 use std::{
     collections::HashMap,
@@ -14,7 +15,8 @@ use wharf_routes::control::{Answers, CanaryCounters, CanaryShare};
 
 use super::pool::{START_TIME, Server};
 
-/// Credit that one request to a canary costs. Each request adds the percentage of the share.
+/// Credit that one request to a canary costs. Each request to the pool adds the canaries' percentage to the
+/// credit, so at 10 %, every tenth request goes to a canary.
 const PRICE: u64 = 100;
 /// Largest credit, so that canaries which could not be reached get no burst afterwards.
 const MAX_CREDIT: u64 = 3 * PRICE;
@@ -26,8 +28,9 @@ pub(super) struct Canaries {
     pub(super) servers: Vec<Arc<Server>>,
 }
 
-/// Numbers of one update. All pools of its service share them.
+/// Counters and traffic split of one update. All pools of its service share them.
 struct CanaryStats {
+    /// Time at which the first canary of the update was added.
     opened: Instant,
     counters: Mutex<CanaryCounters>,
     split: Mutex<TrafficSplit>,
@@ -42,7 +45,8 @@ struct TrafficSplit {
 }
 
 impl TrafficSplit {
-    /// Counts a request. If it is for a canary, returns how many requests the canaries have got.
+    /// Decides whether a request goes to a canary. If so, it returns the running number of the request among
+    /// the canaries' requests, which serves for round robin.
     fn take(&mut self, percent: u32) -> Option<usize> {
         self.credit = (self.credit + u64::from(percent)).min(MAX_CREDIT);
         // With a fixed rhythm, the canaries could always get the same request of a client's sequence. So each
@@ -59,16 +63,17 @@ impl TrafficSplit {
     }
 }
 
-/// Numbers of the updates whose canaries are in a pool, by the id of the service and the number of the
+/// Statistics of the updates that have canaries in some pool, by the id of the service and the number of the
 /// update.
 #[derive(Default)]
 pub(super) struct CanaryStatsByUpdate(HashMap<(u64, u64), Weak<CanaryStats>>);
 
 impl CanaryStatsByUpdate {
-    /// Adds a canary to the canaries of a pool.
+    /// Adds `server` to the group of its update in `pool_canaries`. The group and the update's statistics are
+    /// created if they do not exist.
     pub(super) fn add(
         &mut self,
-        all: &mut Vec<Canaries>,
+        pool_canaries: &mut Vec<Canaries>,
         service: u64,
         share: CanaryShare,
         server: Arc<Server>,
@@ -80,9 +85,9 @@ impl CanaryStatsByUpdate {
             Arc::new(CanaryStats { opened: Instant::now(), counters, split: Mutex::default() })
         });
         self.0.insert((service, update), Arc::downgrade(&stats));
-        match all.iter_mut().find(|known| Arc::ptr_eq(&known.stats, &stats)) {
+        match pool_canaries.iter_mut().find(|known| Arc::ptr_eq(&known.stats, &stats)) {
             Some(known) => known.servers.push(server),
-            None => all.push(Canaries { stats, percent: share.percent, servers: vec![server] }),
+            None => pool_canaries.push(Canaries { stats, percent: share.percent, servers: vec![server] }),
         }
     }
 
@@ -94,20 +99,21 @@ impl CanaryStatsByUpdate {
 /// Request to a pool that has canaries. It is counted when this is dropped, so also if the client gives up.
 pub(super) struct Sample {
     started: Instant,
-    /// Numbers of all updates in the pool.
+    /// Statistics of all updates in the pool. A request to the old version counts for each of them.
     canary_stats: Vec<Arc<CanaryStats>>,
-    /// Canary that gets the request, with the numbers of its update.
+    /// Canary that receives the request, with the statistics of its update; `None` for the old version.
     chosen: Option<(Arc<Server>, Arc<CanaryStats>)>,
     pub(super) is_error: bool,
 }
 
 impl Sample {
-    /// Decides which version gets a request. A client whose cookie names a task keeps its version.
-    pub(super) fn begin(all: &[Canaries], preferred: Option<u64>) -> Option<Box<Sample>> {
-        if all.is_empty() {
+    /// Decides which version receives a request. Returns `None` if the pool has no canaries. If a sticky
+    /// cookie names the task `preferred`, the client stays with that task's version.
+    pub(super) fn begin(pool_canaries: &[Canaries], preferred: Option<u64>) -> Option<Box<Sample>> {
+        if pool_canaries.is_empty() {
             return None;
         }
-        let chosen = all.iter().find_map(|canaries| {
+        let chosen = pool_canaries.iter().find_map(|canaries| {
             let mut usable = canaries.servers.iter().filter(|server| !server.has_failed());
             let server = match preferred {
                 Some(id) => usable.find(|server| server.id == id),
@@ -118,22 +124,24 @@ impl Sample {
             };
             Some((server?.clone(), canaries.stats.clone()))
         });
-        let canary_stats = all.iter().map(|canaries| canaries.stats.clone()).collect();
+        let canary_stats = pool_canaries.iter().map(|canaries| canaries.stats.clone()).collect();
         Some(Box::new(Sample { started: Instant::now(), canary_stats, chosen, is_error: false }))
     }
 
-    /// Returns the canary for the next attempt. After a failed one, the old version gets the request, and
-    /// `failures` counts anew.
+    /// Returns the canary for the next attempt, or `None` for the old version. If the canary has failed or
+    /// was removed, the request switches to the old version, and the caller's count of `failures` and the
+    /// latency start again.
     pub(super) fn find_canary(&mut self, failures: &mut usize) -> Option<Arc<Server>> {
-        if self.chosen.take_if(|(server, _)| *failures > 0 || server.is_removed()).is_some() {
+        if self.chosen.as_ref().is_some_and(|(server, _)| *failures > 0 || server.is_removed()) {
+            self.chosen = None;
             *failures = 0;
             self.started = Instant::now();
         }
         self.chosen.as_ref().map(|(server, _)| server.clone())
     }
 
-    /// Counts a failed connection against a canary that should listen by now. Other causes say nothing about
-    /// its version.
+    /// Counts a refused connection as an error of the canary, if that has had time to start listening. Other
+    /// failures, such as timeouts, say nothing about its version.
     pub(super) fn count_refusal(&self, error: &io::Error) {
         if let Some((server, stats)) = &self.chosen
             && error.kind() == io::ErrorKind::ConnectionRefused
@@ -151,7 +159,11 @@ impl Drop for Sample {
         let answer = Answers::of_request(self.is_error, millis);
         match &self.chosen {
             Some((_, stats)) => stats.counters.lock().new.add(&answer),
-            None => self.canary_stats.iter().for_each(|stats| stats.counters.lock().old.add(&answer)),
+            None => {
+                for stats in &self.canary_stats {
+                    stats.counters.lock().old.add(&answer);
+                }
+            }
         }
     }
 }

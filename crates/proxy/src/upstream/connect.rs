@@ -18,17 +18,18 @@ use wharf_routes::{control::CONSOLE_SOCKET, table::Scheme};
 use super::{Server, stream::TaskStream};
 use crate::connection::{Transport, set_tcp_options};
 
-/// Time for a connection. The kernel repeats a lost packet after a second.
+/// Timeout for a TCP connection. It allows for a lost packet, which the kernel repeats after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts the certificate that an image has made for itself. The address of a task identifies it, and no
-/// authority knows that.
+/// TLS client that does not verify certificates. Tasks have self-signed certificates, and are reached by
+/// addresses for which no CA could vouch.
 static TLS: LazyLock<Result<TlsConnector, rustls::Error>> = LazyLock::new(|| {
     Ok(Arc::new(wharf_tls::configure_client_without_verification()?.with_no_client_auth()).into())
 });
 
-/// Connects to a task. With TLS, asks for `protocol`.
+/// Connects to a task, or to the agent's socket for the web console. With TLS, it requests `protocol` through
+/// ALPN.
 pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<TaskStream> {
     if server.is_console {
         return Ok(TaskStream::new(
@@ -38,8 +39,8 @@ pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<Task
     }
     let socket = TcpSocket::new_v4()?;
     set_tcp_options(&socket)?;
-    // By this address, the node of the task knows that it has to wait for the request before it stops the
-    // task.
+    // The task's node recognises the proxy's connections by this source address, and waits for them to end
+    // before it stops the task.
     if let Some(source) = server.source {
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;

@@ -1,4 +1,7 @@
-//! Counts the requests for the tasks of a pool, for autoscaling. Requests for a sleeping service wait here.
+//! Counts the requests for a pool (the tasks behind a route), for autoscaling.
+//!
+//! A service *sleeps* when it was scaled to zero because it was idle. A request for it notifies the agent, so
+//! that the service is started, and waits in a bounded queue until a task is available.
 
 use std::{
     os::unix::net::UnixDatagram,
@@ -29,17 +32,19 @@ pub(super) struct Demand {
     requests: AtomicU64,
     can_sleep: AtomicBool,
     absence: Mutex<Option<NoTaskReason>>,
-    /// Each open request of a service that can sleep has a reference.
+    /// Counter of open requests: each [`OpenRequest`] holds a clone.
     open: Arc<()>,
+    /// Number of [`QueueSlot`] values that exist.
     waiting: AtomicUsize,
     /// Last time at which a request has found no task.
     last_empty: Mutex<Option<Instant>>,
 }
 
-/// Reason why a pool gets no task by itself.
+/// Reason why a pool has no tasks on purpose.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoTaskReason {
-    /// Its services sleep. The proxy knows that only if they have a rule for monitors.
+    /// Its services sleep. The agent reports that only for services with a rule for uptime monitors, whose
+    /// requests must not wake them.
     Asleep,
     /// A user has stopped its services.
     Stopped,
@@ -72,36 +77,44 @@ impl Demand {
         *self.absence.lock()
     }
 
-    /// Counts a new request.
+    /// Counts a new request. If the service can sleep, it returns a guard that keeps the service awake.
     pub(super) fn begin(&self) -> Option<OpenRequest> {
         self.requests.fetch_add(1, Relaxed);
         self.can_sleep.load(Relaxed).then(|| OpenRequest { _reference: self.open.clone() })
     }
 
-    /// Returns whether a request without a task should wait further, because its service is waking.
-    /// `is_empty` is false if the pool has tasks that do not listen: the request then waits only if the pool
-    /// was empty a short time ago. A waiting request keeps its place in the queue in `slot`.
+    /// Returns whether a request that has found no usable task should keep waiting, because its service is
+    /// waking. The caller repeats this call until a task responds, and keeps the request's place in the queue
+    /// in `slot`.
+    ///
+    /// `is_pool_empty` is false if the pool has tasks, but they do not accept connections.
+    ///
+    /// # Errors
+    /// If the queue is full.
     pub(super) fn wait_for_wake<'a>(
         &'a self,
         slot: &mut Option<QueueSlot<'a>>,
-        is_empty: bool,
+        is_pool_empty: bool,
         waited: Duration,
     ) -> Result<bool, Refusal> {
         if !self.can_sleep.load(Relaxed) || waited > WAKE_TIME {
             return Ok(false);
         }
-        let last_empty = {
-            let mut last_empty = self.last_empty.lock();
-            if is_empty { last_empty.replace(Instant::now()) } else { *last_empty }
-        };
-        let was_empty_within = |time: Duration| last_empty.is_some_and(|last| last.elapsed() < time);
-        if is_empty && !was_empty_within(QUIET_TIME) {
-            // Without an agent, nobody can start a task.
-            let _ = tell_agent();
-        } else if !is_empty && !was_empty_within(WAKE_TIME) {
-            return Ok(false);
+        if is_pool_empty {
+            let previously_empty = self.last_empty.lock().replace(Instant::now());
+            if previously_empty.is_none_or(|time| time.elapsed() >= QUIET_TIME) {
+                // A failure is ignored: if the agent is not running, nobody could start a task anyway.
+                let _ = tell_agent();
+            }
+        } else {
+            // Tasks that do not listen are only worth waiting for if the service has just woken.
+            let last_empty = *self.last_empty.lock();
+            if last_empty.is_none_or(|time| time.elapsed() >= WAKE_TIME) {
+                return Ok(false);
+            }
         }
         if slot.is_none() {
+            // The slot is created before the check, because dropping it undoes the increment.
             *slot = Some(QueueSlot(&self.waiting));
             if self.waiting.fetch_add(1, Relaxed) >= MAX_WAITING {
                 let cause = "too many requests wait for the service to start; try again";
@@ -111,7 +124,8 @@ impl Demand {
         Ok(true)
     }
 
-    /// Returns the counters for one of the services that share the pool.
+    /// Returns the counters for one of the `services` that share the pool. The total of the requests is
+    /// divided evenly among them.
     pub(super) fn read(&self, services: usize) -> control::Demand {
         let requests = self.requests.load(Relaxed).div_ceil(services.max(1) as u64);
         control::Demand { requests, open: Arc::strong_count(&self.open) as u64 - 1 }

@@ -1,9 +1,13 @@
-//! Speaks HTTP/1.1 with a task.
+//! Sends a request to a task's container over HTTP/1.1, and keeps idle connections for reuse.
 //!
-//! hyper splits a client connection into a sender and a *driver*, a future that does the reading and writing.
-//! Usually the driver is spawned, which costs two wake-ups for each request. Here the request polls the
-//! driver itself, and then the body of the response does. An idle connection in the pool is not polled at
-//! all, so `check_idle` has to find out whether the task has closed it.
+//! hyper splits a client connection into a sender and a *driver*, a future that does all reading and writing.
+//! Usually the driver is spawned, which costs two wake-ups for each request. Here it is polled inline: first
+//! by `send`, and then by the body of the response.
+//!
+//! * Only the driver is polled with the real waker. The response and its body only make progress when the
+//!   driver runs, so they are polled right after it, with a no-op waker.
+//! * An idle connection is not polled at all, so `check_idle` has to find out whether the container has
+//!   closed it.
 
 use std::{
     future::poll_fn,
@@ -51,35 +55,80 @@ impl Http1Connection {
         Ok(Http1Connection { sender, driver: Some(Box::pin(connection.with_upgrades())) })
     }
 
-    /// Reads and writes what is possible. Errors arrive with the response or its body.
+    /// Polls the driver once, and drops it if it has ended. Its result is ignored, because errors also arrive
+    /// through the response or its body.
     fn drive(&mut self, cx: &mut Context<'_>) {
-        self.driver.take_if(|driver| driver.as_mut().poll(cx).is_ready());
+        if let Some(driver) = &mut self.driver
+            && driver.as_mut().poll(cx).is_ready()
+        {
+            self.driver = None;
+        }
     }
 
-    /// Returns whether the connection can take a request. Nobody is woken for it until the next one.
+    /// Lets the driver continue in the background, if it has not ended.
+    fn spawn_driver(&mut self) {
+        if let Some(driver) = self.driver.take() {
+            tokio::spawn(driver);
+        }
+    }
+
+    /// Returns whether the connection is open and can take a request. It polls with a no-op waker, because
+    /// nothing waits for an idle connection.
     fn check_idle(&mut self) -> bool {
         self.drive(&mut Context::from_waker(Waker::noop()));
         self.driver.is_some() && self.sender.is_ready()
     }
 }
 
+/// Takes the most recently used idle connection of this thread that is still open. Closed connections are
+/// dropped on the way.
+fn take_idle_connection(server: &Server, thread: usize) -> Option<Http1Connection> {
+    loop {
+        let idle = server.use_connections(thread, |connections| connections.http1.pop());
+        let (mut connection, _last_used) = idle.flatten()?;
+        if connection.check_idle() {
+            return Some(connection);
+        }
+    }
+}
+
+/// Sets the headers that tell the container where the body of a request ends.
+fn set_framing_headers(request: &mut Request<RequestBody>) {
+    if request.body().size_hint().exact().is_none() {
+        // The length is unknown. Without this header, hyper would omit the body of a GET request.
+        request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    } else if request.body().is_end_stream()
+        && matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH)
+    {
+        // The body is empty. Without this header, some servers respond with 411 (Length Required).
+        request.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
+}
+
+/// For a request with `Expect: 100-continue`, delays reading the client's body until the container has sent
+/// `100 Continue`, or a short timeout has passed.
+fn relay_continue(request: &mut Request<RequestBody>) {
+    let expect = request.headers().get(header::EXPECT);
+    if expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
+        let continued = request.body_mut().wait_for_continue();
+        hyper::ext::on_informational(request, move |response| {
+            if response.status() == StatusCode::CONTINUE {
+                continued.notify_one();
+            }
+        });
+    }
+}
+
+/// Sends a request, and returns the response as soon as its header has arrived. `thread` is the index of the
+/// calling worker thread, which has its own idle connections. Without `may_reuse`, a new connection is
+/// opened.
 pub(super) async fn send(
     server: &Arc<Server>,
     thread: usize,
     may_reuse: bool,
     mut request: Request<RequestBody>,
 ) -> Result<Response<ResponseBody>, Failure> {
-    let take_idle = || {
-        server
-            .use_connections(thread, |connections| connections.http1.pop())
-            .flatten()
-            .map(|(connection, _)| connection)
-    };
-    let reused = if may_reuse {
-        std::iter::from_fn(take_idle).find_map(|mut idle| idle.check_idle().then_some(idle))
-    } else {
-        None
-    };
+    let reused = if may_reuse { take_idle_connection(server, thread) } else { None };
     let was_reused = reused.is_some();
     let mut connection = match reused {
         Some(connection) => connection,
@@ -89,29 +138,10 @@ pub(super) async fn send(
         },
     };
     *request.version_mut() = Version::HTTP_11;
-    // Without this, hyper would leave out the body of a GET request.
-    if request.body().size_hint().exact().is_none() {
-        request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-    } else if request.body().is_end_stream()
-        && matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH)
-    {
-        // Some servers answer with 411 without it.
-        request.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
-    }
-    if request
-        .headers()
-        .get(header::EXPECT)
-        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
-    {
-        let consent = request.body_mut().await_consent();
-        hyper::ext::on_informational(&mut request, move |response| {
-            if response.status() == StatusCode::CONTINUE {
-                consent.notify_one();
-            }
-        });
-    }
-    // Only the driver completes the response, so the response needs no waker. Without a waker, it must never
-    // yield for tokio's budget of a task, which `unconstrained` prevents.
+    set_framing_headers(&mut request);
+    relay_continue(&mut request);
+    // tokio's cooperative scheduling can make a ready future return `Pending` and wake its waker. With the
+    // no-op waker, that wake-up would be lost, so `unconstrained` turns the mechanism off.
     let mut response = pin!(unconstrained(connection.sender.try_send_request(request)));
     let response = poll_fn(|cx| {
         connection.drive(cx);
@@ -119,8 +149,8 @@ pub(super) async fn send(
     });
     let response = response.await.map_err(|error| classify_error(error, was_reused))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        // The driver hands the connection over when it ends.
-        connection.driver.take().map(tokio::spawn);
+        // After an upgrade, the driver has to run to its end, when it hands the socket over to the tunnel.
+        connection.spawn_driver();
     }
     let is_success = response.status().is_success();
     Ok(response.map(|incoming| {
@@ -136,7 +166,7 @@ pub(super) async fn send(
     }))
 }
 
-/// Body of a response, with its connection.
+/// Body of a response. It owns the connection, and returns it to the idle connections when it is dropped.
 pub(crate) struct Http1Body {
     pub(crate) incoming: Incoming,
     connection: Option<Http1Connection>,
@@ -152,7 +182,9 @@ impl Http1Body {
             || Pin::new(&mut self.incoming).poll_frame(&mut Context::from_waker(Waker::noop()));
         let mut polled = poll_incoming();
         if polled.is_pending() {
-            self.connection.iter_mut().for_each(|connection| connection.drive(cx));
+            if let Some(connection) = &mut self.connection {
+                connection.drive(cx);
+            }
             polled = poll_incoming();
         }
         self.has_ended = matches!(polled, Poll::Ready(None));
@@ -172,8 +204,9 @@ impl Drop for Http1Body {
                 connections.http1.push((connection, Instant::now()));
             });
         } else if self.is_success {
-            // The task has answered before the end of the upload, and may still read it.
-            connection.driver.map(tokio::spawn);
+            // The container may have responded before the end of the upload. After a success, it may still
+            // read the rest, so the driver keeps sending it.
+            connection.spawn_driver();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Speaks HTTP/2 with a task.
+//! Sends a request to a task's container over HTTP/2. Each worker thread keeps its own connections to each
+//! task, and several requests share one connection.
 
 use std::{
     sync::Arc,
@@ -23,7 +24,7 @@ const CONNECTION_WINDOW: u32 = 32 << 20;
 /// Connection to a task. It closes when this and all its requests are dropped.
 pub(super) struct Http2Connection {
     sender: SendRequest<RequestBody>,
-    /// Each running request has a copy.
+    /// Counter of open requests: each holds a clone until its response body is dropped.
     token: Arc<()>,
     used: Instant,
 }
@@ -50,6 +51,8 @@ impl Http2Connection {
     }
 }
 
+/// Sends a request over a connection of this `thread` that has room for another stream. If there is none, or
+/// `may_reuse` is false, it opens a new connection.
 pub(super) async fn send(
     server: &Server,
     thread: usize,
@@ -79,6 +82,7 @@ pub(super) async fn send(
     *request.version_mut() = Version::HTTP_2;
     // Servers of gRPC refuse requests without this.
     request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+    // HTTP/2 carries scheme and host in pseudo-headers, which hyper takes from the URI.
     if let Some(host) = request.headers_mut().remove(header::HOST) {
         let mut target = request.uri().clone().into_parts();
         target.scheme =

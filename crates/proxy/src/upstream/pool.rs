@@ -1,9 +1,13 @@
-//! The tasks of each route, and the open connections to them.
+//! Keeps the tasks of each route, and the open connections to them.
 //!
-//! A `Server` is one task at one port. A `Pool` has the servers among which a route distributes its requests
-//! in turn, and routes with the same services and port share it. `Pools` has all pools, and updates them when
-//! the agent reports other tasks. It holds only weak references, so a pool ends with its last route and
-//! request.
+//! * A `Server` is one task at one port.
+//! * A `Pool` contains the servers among which a route distributes its requests by round robin. Routes with
+//!   the same services and port share a pool.
+//! * `Pools` contains all pools, and updates them when the agent reports other healthy tasks. It holds only
+//!   weak references, so a pool is dropped with its last route and request.
+//!
+//! A service *sleeps* if it was scaled to zero while idle. *Canaries* are tasks of a new version that receive
+//! only a share of the requests.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -30,21 +34,21 @@ use super::{
     sockets::OpenSockets,
 };
 
-/// Time for which requests wait after the last task has left: until it has stopped, and its successor is
-/// healthy.
+/// Time for which requests wait after the last task has left a pool. It allows that task to stop, and its
+/// successor to become healthy.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
-/// Time for which requests wait for a new task to listen. Without a health check, it counts as healthy from
-/// its start.
+/// Time for which requests wait for a new task to listen. A task without a health check joins its pool as
+/// soon as it starts, possibly before it listens.
 pub(super) const START_TIME: Duration = Duration::from_secs(10);
 /// Time for which other tasks are preferred after a connection has failed.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
-/// Time after which an unused connection is closed. Many servers close theirs after 5 s, which could hit a
-/// request.
+/// Time after which an unused connection is closed. Many servers close idle connections after 5 s, which
+/// could race with a request, so the proxy closes them first.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// Task that gets requests.
 pub(crate) struct Server {
-    /// Value of the cookie that keeps a client with it. It is the same on all nodes.
+    /// Value of the sticky cookie that keeps a client with this task. It is the same on all nodes.
     pub(crate) id: u64,
     pub(super) address: SocketAddrV4,
     pub(crate) address_text: String,
@@ -57,19 +61,38 @@ pub(crate) struct Server {
     is_removed: AtomicBool,
     /// Time of the last failed attempt to connect.
     failed: Mutex<Option<Instant>>,
-    /// For each thread.
+    /// Reusable connections, by the index of their worker thread.
     connections: Box<[Mutex<Connections>]>,
 }
 
 /// Connections of one thread to one task.
 #[derive(Default)]
 pub(super) struct Connections {
-    /// Unused ones, each with the end of its last use. The latest is last.
+    /// Idle connections, each with the end of its last use. The most recent one comes last.
     pub(super) http1: Vec<(Http1Connection, Instant)>,
     pub(super) http2: Vec<Http2Connection>,
 }
 
 impl Server {
+    fn new(key: &table::Pool, address: SocketAddrV4, source: Option<Ipv4Addr>, threads: usize) -> Self {
+        let is_console = key.services == [CONSOLE_SERVICE];
+        let mut hasher = DefaultHasher::new();
+        (&key.services, address).hash(&mut hasher);
+        Server {
+            id: hasher.finish(),
+            address,
+            address_text: if is_console { CONSOLE_SOCKET.to_owned() } else { address.to_string() },
+            is_console,
+            source,
+            scheme: key.scheme,
+            sockets: Arc::default(),
+            is_removed: AtomicBool::new(false),
+            failed: Mutex::default(),
+            connections: (0..threads).map(|_| Mutex::default()).collect(),
+        }
+    }
+
+    /// Returns whether the task has left its pool.
     pub(super) fn is_removed(&self) -> bool {
         self.is_removed.load(Relaxed)
     }
@@ -82,8 +105,9 @@ impl Server {
         self.failed.lock().is_some_and(|time| time.elapsed() < FAILURE_TIME)
     }
 
-    /// Gives access to the connections of a thread. A task that has left keeps none, because it stops when
-    /// they have ended.
+    /// Calls `action` with the connections of a thread. Returns `None` if the task has left its pool. No
+    /// connections to such a task may be kept, because its node waits for them to end before it stops the
+    /// task.
     pub(super) fn use_connections<T>(
         &self,
         thread: usize,
@@ -95,7 +119,9 @@ impl Server {
 
     fn remove(&self) {
         self.is_removed.store(true, Relaxed);
-        self.connections.iter().for_each(|connections| *connections.lock() = Connections::default());
+        for connections in &self.connections {
+            *connections.lock() = Connections::default();
+        }
     }
 }
 
@@ -106,8 +132,9 @@ pub(crate) struct Pool {
     servers: RwLock<Vec<Arc<Server>>>,
     /// Tasks of a new version that get a share of the requests. They are not among `servers`.
     pub(super) canaries: RwLock<Vec<Canaries>>,
+    /// Counter for round robin.
     next: AtomicUsize,
-    /// End of the time in which requests wait for a task.
+    /// After a change of the tasks: the time until which requests wait for a usable task instead of failing.
     changing_until: Mutex<Option<Instant>>,
 }
 
@@ -129,6 +156,7 @@ impl Pool {
             return Some(server.clone());
         }
         let mut round_robin = after.iter().chain(before);
+        // If all tasks have failed recently, the one whose turn it is gets the request anyway.
         round_robin.find(|server| !server.has_failed()).or(after.first()).cloned()
     }
 
@@ -139,53 +167,46 @@ impl Pool {
     /// Returns all tasks, also the canaries.
     fn list_servers(&self) -> Vec<Arc<Server>> {
         let mut all = self.servers.read().clone();
-        self.canaries.read().iter().for_each(|canaries| all.extend_from_slice(&canaries.servers));
+        for canaries in self.canaries.read().iter() {
+            all.extend_from_slice(&canaries.servers);
+        }
         all
     }
 
-    /// Replaces the tasks. Returns the sockets of the tasks that have left.
+    /// Replaces the servers by the tasks that `tasks_by_service` has for the services in `key`. A task that
+    /// remains keeps its `Server`, and so its connections. Returns the sockets of the tasks that have left.
     fn update(
         &self,
         key: &table::Pool,
-        all: &Servers,
+        tasks_by_service: &Servers,
         threads: usize,
         canary_stats: &mut CanaryStatsByUpdate,
     ) -> Vec<Weak<OpenSockets>> {
+        // The loop below takes out the servers that remain, which leaves those that have left.
         let mut previous_servers: HashMap<_, _> =
             self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
         let mut servers = Vec::new();
         let mut canaries = Vec::new();
         let mut has_new = false;
-        let is_console = key.services == [CONSOLE_SERVICE];
-        let agent = is_console.then_some(control::Server {
+        // The web console has no tasks. Its pool gets one pseudo-task, which stands for the agent's Unix
+        // socket.
+        let console_task = (key.services == [CONSOLE_SERVICE]).then_some(control::Server {
             address: Ipv4Addr::UNSPECIFIED,
             source: None,
             exposed_port: None,
             canary: None,
         });
-        let tasks = key
-            .services
-            .iter()
-            .flat_map(|service| all.get(service).into_iter().flatten().map(move |task| (*service, task)));
-        for (service, task) in tasks.chain(agent.iter().map(|agent| (CONSOLE_SERVICE, agent))) {
+        let tasks = key.services.iter().flat_map(|service| {
+            tasks_by_service.get(service).into_iter().flatten().map(move |task| (*service, task))
+        });
+        for (service, task) in tasks.chain(console_task.iter().map(|task| (CONSOLE_SERVICE, task))) {
             let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
-            let server = previous_servers.remove(&(address, task.source)).unwrap_or_else(|| {
+            let server = if let Some(known) = previous_servers.remove(&(address, task.source)) {
+                known
+            } else {
                 has_new = true;
-                let mut id = DefaultHasher::new();
-                (&key.services, address).hash(&mut id);
-                Arc::new(Server {
-                    id: id.finish(),
-                    address,
-                    address_text: if is_console { CONSOLE_SOCKET.to_owned() } else { address.to_string() },
-                    is_console,
-                    source: task.source,
-                    scheme: key.scheme,
-                    sockets: Arc::default(),
-                    is_removed: AtomicBool::new(false),
-                    failed: Mutex::default(),
-                    connections: (0..threads).map(|_| Mutex::default()).collect(),
-                })
-            });
+                Arc::new(Server::new(key, address, task.source, threads))
+            };
             match task.canary {
                 Some(share) => canary_stats.add(&mut canaries, service, share, server),
                 None => servers.push(server),
@@ -197,7 +218,9 @@ impl Pool {
         }
         *self.servers.write() = servers;
         *self.canaries.write() = canaries;
-        previous_servers.values().for_each(|server| server.remove());
+        for server in previous_servers.values() {
+            server.remove();
+        }
         previous_servers.values().map(|server| Arc::downgrade(&server.sockets)).collect()
     }
 }
@@ -223,6 +246,12 @@ impl Pools {
         }
     }
 
+    /// Returns the pools that are still in use.
+    fn list_live(&self) -> impl Iterator<Item = (&table::Pool, Arc<Pool>)> {
+        self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?)))
+    }
+
+    /// Returns the pool for some services and a port, and creates it if necessary.
     pub(crate) fn open(&mut self, key: &table::Pool) -> Arc<Pool> {
         self.pools.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = Arc::new(Pool::default());
@@ -232,14 +261,14 @@ impl Pools {
         })
     }
 
+    /// Stores the healthy tasks of all services, and updates the pools whose tasks have changed.
     pub(crate) fn set_servers(&mut self, servers: Servers) {
-        let changed = self
-            .pools
-            .iter()
-            .filter(|(key, _)| key.services.iter().any(|id| servers.get(id) != self.servers.get(id)));
-        changed.filter_map(|(key, pool)| Some((key, pool.upgrade()?))).for_each(|(key, pool)| {
-            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.canary_stats));
-        });
+        for (key, pool) in &self.pools {
+            let has_changed = key.services.iter().any(|id| servers.get(id) != self.servers.get(id));
+            if has_changed && let Some(pool) = pool.upgrade() {
+                self.departed.extend(pool.update(key, &servers, self.threads, &mut self.canary_stats));
+            }
+        }
         self.servers = servers;
     }
 
@@ -247,28 +276,33 @@ impl Pools {
         self.canary_stats.read()
     }
 
-    /// Marks the pools of the services that stop while they are idle.
+    /// Marks the pools that contain one of the `sleepers`: the services that may be scaled to zero while
+    /// idle.
     pub(crate) fn set_sleepers(&self, sleepers: &[u64]) {
-        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
+        for (key, pool) in self.list_live() {
             pool.demand.set_can_sleep(key.services.iter().any(|id| sleepers.contains(id)));
         }
     }
 
-    /// Marks the pools whose services are all asleep or stopped.
+    /// Marks the pools that have no tasks on purpose, because each of their services is asleep or was stopped
+    /// by a user.
     pub(crate) fn set_absent(&self, asleep: &BTreeSet<u64>, stopped: &BTreeSet<u64>) {
-        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
-            let wanted = || key.services.iter().filter(|id| !stopped.contains(id));
-            pool.demand.set_absence(match wanted().next() {
-                None => Some(NoTaskReason::Stopped),
-                Some(_) => wanted().all(|id| asleep.contains(id)).then_some(NoTaskReason::Asleep),
-            });
+        for (key, pool) in self.list_live() {
+            let absence = if key.services.iter().all(|id| stopped.contains(id)) {
+                Some(NoTaskReason::Stopped)
+            } else if key.services.iter().all(|id| stopped.contains(id) || asleep.contains(id)) {
+                Some(NoTaskReason::Asleep)
+            } else {
+                None
+            };
+            pool.demand.set_absence(absence);
         }
     }
 
-    /// Returns the requests of each service that has had any.
+    /// Returns the request counters of each service that has had any requests, for autoscaling.
     pub(crate) fn read_demand(&self) -> std::collections::BTreeMap<u64, control::Demand> {
         let mut sums = std::collections::BTreeMap::<u64, control::Demand>::new();
-        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
+        for (key, pool) in self.list_live() {
             let part = pool.demand.read(key.services.len());
             if part.requests == 0 {
                 continue;

@@ -1,6 +1,8 @@
-//! Ends the connections to a task that has left its pool and answers no packets, as when its node is lost.
-//! The kernel alone would wait for a minute. A task that still answers may finish its requests: it is being
-//! replaced, or only its agent is lost.
+//! Resets the connections to a task that no longer receives new requests and does not answer packets, as when
+//! its node is lost. The kernel alone would wait for a minute.
+//!
+//! A task that still answers packets may finish its requests. It is probably being replaced, or only its
+//! agent is lost.
 
 use std::{
     collections::HashMap,
@@ -20,7 +22,8 @@ const PROBE_SECONDS: u32 = 1;
 /// Number of packets in a row without an answer after which the task counts as lost.
 const MAX_UNANSWERED: u8 = 3;
 
-/// Open sockets to one task, each with whether its frequent probes have begun.
+/// Open sockets to one task. The flag is true once the socket sends a keepalive probe every
+/// [`PROBE_SECONDS`].
 #[derive(Default)]
 pub(crate) struct OpenSockets(Mutex<HashMap<RawFd, bool>>);
 
@@ -71,8 +74,9 @@ fn count_unanswered(socket: BorrowedFd<'_>) -> u8 {
     info.tcpi_probes.max(info.tcpi_retransmits)
 }
 
-/// Makes reads and writes fail at once, by connecting to `AF_UNSPEC` (see connect(2)). After `shutdown`, a
-/// response without a length would look complete. If this fails, the next check repeats it.
+/// Makes reads and writes fail at once, by connecting to `AF_UNSPEC` (see connect(2)). `shutdown` is not
+/// used, because a response without a length would then look complete. If this fails, the next call of
+/// `reset_unanswered` repeats it.
 fn reset(socket: BorrowedFd<'_>) {
     // `AF_UNSPEC` is 0.
     let nowhere = libc::sockaddr { sa_family: 0, sa_data: [0; 14] };

@@ -1,5 +1,8 @@
-//! Bytes of a connection to a task. It keeps the response of a task that closes its connection during an
-//! upload, for example because the upload is too large.
+//! Byte stream of a connection to a task.
+//!
+//! A task can respond and close its connection during an upload, for example because the upload is too large.
+//! hyper would give up at the next failed write, without reading that response. So this stream pretends that
+//! such writes succeed.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
@@ -14,8 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::sockets::{OpenSockets, Registration};
 use crate::connection::Transport;
 
-/// Connection whose writes succeed after the task has closed it. hyper would give up without reading what has
-/// arrived.
+/// Connection whose writes seem to succeed after the task has closed it.
 pub(super) struct TaskStream {
     /// Fields are dropped in their order, and this field has to be dropped before the socket.
     _registration: Registration,

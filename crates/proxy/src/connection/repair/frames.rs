@@ -1,11 +1,15 @@
-//! Reads the frames of HTTP/2 (RFC 9113, 4.1 and 6.2), and repairs the target in the compressed header of a
-//! request (RFC 7541).
+//! Reads the frames of HTTP/2 (RFC 9113, 4.1 and 6.2), and repairs the target (`:path`) in the header of a
+//! request, by percent-encoding the bytes that hyper would refuse.
+//!
+//! Headers are compressed with HPACK (RFC 7541). Each field begins with an index into a table of known
+//! fields. A *literal* field is followed by its value, and also by its name if the index is 0. A client can
+//! ask for a literal to be added to the table, of which both sides keep a copy.
 
 use httlib_huffman::{DecoderSpeed, decode};
 
 use super::repair_target;
 
-/// Length of the part before each frame's payload.
+/// Length of the part before each frame's payload: length (3 bytes), type, flags, and stream id (4 bytes).
 const PREFIX_LENGTH: usize = 9;
 /// Largest payload that the proxy accepts.
 const MAX_PAYLOAD: usize = 16_384;
@@ -16,7 +20,8 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// Entries for `:path` in the static table.
 const PATH_INDEXES: [usize; 2] = [4, 5];
-/// Number of fields among which the path is expected: changes of the table's size, and pseudo-headers.
+/// Number of fields in which the path is searched. Only updates of the table's size and other pseudo-headers
+/// can precede it.
 const LEADING_FIELDS: usize = 7;
 
 /// Properties of a frame that its first bytes tell.
@@ -37,7 +42,8 @@ pub(in crate::connection) fn measure_frame(bytes: &[u8]) -> Option<Frame> {
     Some(Frame {
         length: PREFIX_LENGTH + payload,
         may_have_target: kind == HEADERS && payload <= MAX_PAYLOAD,
-        completed_stream: is_last.then(|| u32::from_be_bytes(stream) & u32::MAX >> 1),
+        // The highest bit of the stream id is reserved.
+        completed_stream: is_last.then(|| u32::from_be_bytes(stream) & (u32::MAX >> 1)),
     })
 }
 
@@ -45,46 +51,59 @@ pub(in crate::connection) fn measure_frame(bytes: &[u8]) -> Option<Frame> {
 #[must_use]
 pub fn repair_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let flags = *frame.get(4)?;
+    // The payload can begin with the length of the padding (1 byte) and a priority (5 bytes).
     let skipped = usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0);
     let mut rest = frame.get(PREFIX_LENGTH + skipped..)?;
     find_path(&mut rest)?;
     let before = &frame[..frame.len() - rest.len()];
-    let is_compressed = rest.first()? & 0x80 != 0;
+    let is_huffman_coded = rest.first()? & 0x80 != 0;
     let value = take_string(&mut rest)?;
     let mut decoded = Vec::new();
-    if is_compressed {
+    if is_huffman_coded {
         decode(value, &mut decoded, DecoderSpeed::FiveBits).ok()?;
     }
-    let target = repair_target(if is_compressed { &decoded } else { value })?;
+    let target = repair_target(if is_huffman_coded { &decoded } else { value })?;
+    // The new path is written without Huffman coding, and the frame's length is updated.
     let mut repaired = [before, &encode_length(target.len()), &target, rest].concat();
     let payload = Some(repaired.len() - PREFIX_LENGTH).filter(|length| *length <= MAX_PAYLOAD)?;
     repaired[..3].copy_from_slice(&u32::try_from(payload).ok()?.to_be_bytes()[1..]);
     Some(repaired)
 }
 
-/// Advances to the value of `:path`. Returns `None` if the client adds it to its table of fields, because
-/// with a longer value, both sides would disagree about that table.
+/// Advances `rest` to the literal value of `:path`. Returns `None` if there is none, or if the client adds it
+/// to the table: after a repair, the tables of both sides would differ.
 fn find_path(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..LEADING_FIELDS {
-        let (index_bits, has_value) = match rest.first()? {
+        // The highest bits of the first byte select the representation (RFC 7541, 6).
+        let (index_bits, is_literal) = match rest.first()? {
+            // A field from the table.
             0x80.. => (7, false),
+            // A literal that is added to the table.
             0x40.. => (6, true),
+            // An update of the table's size.
             0x20.. => (5, false),
+            // A literal that is not added to the table.
             _ => (4, true),
         };
         let index = take_integer(rest, index_bits)?;
-        if has_value && PATH_INDEXES.contains(&index) {
-            return (index_bits == 4).then_some(());
+        if !is_literal {
+            continue;
         }
-        // Without an index, the name precedes the value.
-        for _ in 0..usize::from(has_value) + usize::from(has_value && index == 0) {
+        if PATH_INDEXES.contains(&index) {
+            let is_added_to_table = index_bits == 6;
+            return (!is_added_to_table).then_some(());
+        }
+        // Skip the name, if there is one, and the value.
+        if index == 0 {
             take_string(rest)?;
         }
+        take_string(rest)?;
     }
     None
 }
 
-/// Removes a number that begins in the last `bits` of the first byte.
+/// Removes an HPACK integer (RFC 7541, 5.1) from `rest`. It begins in the lowest `bits` of the first byte. If
+/// these are all 1, each following byte adds 7 more bits, until a byte's highest bit is 0.
 fn take_integer(rest: &mut &[u8], bits: u8) -> Option<usize> {
     let mask = (1 << bits) - 1;
     let mut number = usize::from(*rest.split_off_first()?) & mask;
@@ -106,7 +125,7 @@ fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off(..length)
 }
 
-/// Returns the bytes that precede a string without compression.
+/// Encodes the length of a string without Huffman coding, as an HPACK integer that begins with 7 bits.
 fn encode_length(length: usize) -> Vec<u8> {
     let take_low_byte = |number: usize| number.to_le_bytes()[0];
     let Some(mut rest) = length.checked_sub(0x7f) else { return vec![take_low_byte(length)] };

@@ -1,14 +1,17 @@
-//! Finds the end of a request's header in HTTP/1, and repairs its target and its folded lines.
+//! Finds the end of a request's header in HTTP/1, and repairs two things that hyper would refuse: unescaped
+//! bytes in the target, and folded lines. A folded line begins with white space, and continues the previous
+//! line.
 
 use super::repair_target;
 
-/// Headers that decide where a request ends or goes. A load balancer could read their folded forms
-/// differently.
+/// Headers that decide where a request ends or goes. They are never unfolded, because a load balancer could
+/// interpret their folded form differently, which allows request smuggling.
 const DECISIVE_HEADERS: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"host"];
 
 /// Search for the end of a header whose bytes arrive in parts. It looks at each byte once.
 #[derive(Default)]
 pub(in crate::connection) struct HeadSearch {
+    /// Number of bytes that were already searched.
     searched: usize,
     line_start: usize,
 }
@@ -62,7 +65,8 @@ pub fn repair_head(head: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Joins each line that begins with a space to the one before it (RFC 9112, 5.2).
+/// Joins each folded line to the previous line (RFC 9112, 5.2), so that `A: b\r\n c\r\n` becomes `A: b
+/// c\r\n`. Returns `None` if no line is folded, or if a fold is unsafe. hyper then refuses the fold.
 fn unfold_lines(fields: &[u8]) -> Option<Vec<u8>> {
     let is_folded = |line: &[u8]| matches!(line.first(), Some(b' ' | b'\t'));
     let is_decisive = |line: &[u8]| {
@@ -81,10 +85,12 @@ fn unfold_lines(fields: &[u8]) -> Option<Vec<u8>> {
             joined.extend_from_slice(line);
             continue;
         }
-        // Others may take a line of spaces for the end of the header.
+        // A line of only white space is unsafe, too, because other parsers may take it for the end of the
+        // header.
         if !may_continue || is_decisive(line) || line.trim_ascii().is_empty() {
             return None;
         }
+        // Replace the previous line's ending with a space.
         joined.pop();
         joined.pop_if(|byte| *byte == b'\r');
         joined.push(b' ');
