@@ -1,6 +1,9 @@
 //! Messages between an agent and its HTTP proxy, a separate process on the same node. The agent sends routes,
 //! certificates and healthy tasks, and reads the request counters. A proxy keeps running while its agent is
 //! upgraded, so the messages must stay compatible between versions.
+//!
+//! A *canary* is a task of a new version that receives a share of the requests during an update. A service
+//! *sleeps* if it was scaled to zero while idle.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
@@ -17,13 +20,13 @@ pub const ANSWER_TIMES: [u64; 16] =
 
 /// Names of the files with the access log, the newest first.
 pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
-/// Name of the socket beside these files at which the agent takes connections for the console. Unlike a port,
-/// no other program can take it over while the agent restarts.
+/// Name of the Unix socket, in the directory of the access log, at which the agent accepts connections for
+/// the web console. Unlike a port, it cannot be taken over by another program while the agent restarts.
 pub const CONSOLE_SOCKET: &str = "console.sock";
-/// Name of the socket beside these files to which a proxy sends a datagram when a request waits for a
-/// sleeping service.
+/// Name of the Unix socket, in the same directory, to which a proxy sends a datagram when a request waits for
+/// a sleeping service.
 pub const WAKE_SOCKET: &str = "wake.sock";
-/// Size at which a proxy begins a new file.
+/// Size at which a proxy rotates the access log.
 pub const MAX_LOG_BYTES: u64 = 16 << 20;
 /// Start of the JSON field that a line of the access log has if the proxy has refused a request or could not
 /// forward it.
@@ -38,8 +41,8 @@ pub enum Request {
     SetCertificates(Vec<Certificate>, Vec<Challenge>),
     /// Replace the tasks that get requests.
     SetServers(Servers),
-    /// Accept connections at the sockets that come with this request, and at no others. Each has one of these
-    /// roles.
+    /// Accept connections only at the sockets that are passed with this request. The list contains the role
+    /// of each socket.
     Listen(Vec<Entrance>),
     /// Send the listening sockets with the reply.
     GetSockets,
@@ -202,7 +205,9 @@ impl Answers {
         self.requests = self.requests.saturating_add(other.requests);
         self.errors = self.errors.saturating_add(other.errors);
         self.refused = self.refused.saturating_add(other.refused);
-        self.slower.iter_mut().zip(other.slower).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+        for (sum, count) in self.slower.iter_mut().zip(other.slower) {
+            *sum = sum.saturating_add(count);
+        }
     }
 }
 
@@ -268,7 +273,9 @@ impl RequestCounts {
     pub fn add(&mut self, other: &RequestCounts) {
         self.count = self.count.saturating_add(other.count);
         self.seconds += other.seconds;
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+        for (sum, count) in self.buckets.iter_mut().zip(other.buckets) {
+            *sum = sum.saturating_add(count);
+        }
         self.request_bytes = self.request_bytes.saturating_add(other.request_bytes);
         self.response_bytes = self.response_bytes.saturating_add(other.response_bytes);
     }

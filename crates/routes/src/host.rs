@@ -1,4 +1,5 @@
-//! Host names of routes and certificates.
+//! Parses and compares the host names of routes and certificates, including wildcards such as
+//! `*.example.org`.
 
 use std::net::IpAddr;
 
@@ -44,7 +45,8 @@ pub fn parse_host(text: &str) -> Result<String> {
     Ok(host)
 }
 
-/// Returns whether a name or wildcard stands for `host`. The star stands for one label.
+/// Returns whether a name or wildcard matches `host`. The star matches exactly one label: `*.example.org`
+/// covers `a.example.org`, but neither `example.org` nor `a.b.example.org`.
 #[must_use]
 pub fn covers(pattern: &str, host: &str) -> bool {
     pattern == host
@@ -59,7 +61,7 @@ pub fn is_within(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-/// Returns whether no public authority issues a certificate for this name.
+/// Returns whether a name is one for which public CAs issue no certificates.
 #[must_use]
 pub fn is_internal(host: &str) -> bool {
     !host.contains('.')

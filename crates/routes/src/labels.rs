@@ -38,8 +38,8 @@ pub const EXPOSED_PORT_LABEL: &str = "wharf.route.exposed";
 pub const DRAIN_LABEL: &str = "wharf.route.drain";
 /// Label with a rule for the requests of uptime monitors, in the syntax of routers.
 pub const MONITOR_LABEL: &str = "wharf.route.monitor";
-/// Label that the leader gives to services of non-admin users. Their routes need permits, and other stacks
-/// cannot use their middlewares.
+/// Label that the leader adds to the services of non-admin users. The routes of such a service need an
+/// admin's permit, and other stacks cannot use its middlewares.
 pub const LIMITED_LABEL: &str = "wharf.route.limited";
 /// Beginning of Traefik's labels.
 const TRAEFIK_PREFIX: &str = "traefik.";
@@ -91,7 +91,7 @@ pub struct Declarations {
     /// Routers that could not be read. They block the requests that they may be meant for. Their `receiver`
     /// contains the reason.
     pub barriers: Vec<Router>,
-    /// Backends (Traefik's services), by name. Their pools name no tasks yet.
+    /// Backends (Traefik's services), by name. The service ids in their pools are still empty.
     pub backends: BTreeMap<String, Result<Backend, Unusable>>,
     /// Middlewares by name.
     pub middlewares: BTreeMap<String, Result<Middleware, Unusable>>,
@@ -120,14 +120,14 @@ pub struct Router {
     pub priority: i64,
     /// True if it serves requests without TLS.
     pub serves_http: bool,
-    /// True if it answers these with a redirect to HTTPS.
+    /// True if it answers requests without TLS with a redirect to HTTPS.
     pub redirects: bool,
     /// Its use of TLS.
     pub tls: Tls,
     /// Name of its options of TLS, unless it has the default ones.
     pub tls_options: Option<String>,
-    /// Settings that its labels make explicitly; it inherits the others from its entry points. `None` for the
-    /// short form, which inherits nothing.
+    /// Settings that its labels make explicitly. It inherits the others from its entry points (Traefik's
+    /// listening ports). `None` for the short form, which inherits nothing.
     pub choices: Option<Choices>,
     /// Names and wildcards for certificates besides the hosts in the rule.
     pub domains: Vec<String>,
@@ -149,7 +149,7 @@ impl Router {
 pub enum Tls {
     /// It serves no requests with TLS.
     Off,
-    /// Its certificates come from the cluster's authority.
+    /// Its certificates come from the cluster's own CA.
     Internal,
     /// Its certificates come from ACME where that is possible.
     Public,
@@ -208,8 +208,9 @@ pub fn has_route_labels(labels: [&Labels; 2]) -> bool {
     labels.iter().flat_map(|labels| labels.keys()).any(|name| name == ROUTE_LABEL || is_traefik_label(name))
 }
 
-/// Reads the labels of a service's containers, and the labels of the service, which take precedence.
-/// `service` is its name within the stack.
+/// Reads the declarations of a service. `service` is its name within the stack. `labels` are the labels of
+/// its containers, followed by the labels of the service, which take precedence. Traefik's labels are ignored
+/// unless `reads_traefik` is set.
 #[must_use]
 pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> Declarations {
     let mut declarations = Declarations::default();
@@ -218,18 +219,14 @@ pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> 
     if let Some(routes) = wharf_labels.take(ROUTE_LABEL) {
         short_form::read_routes(service, routes, &mut declarations);
     }
-    declarations.exposed_port = wharf_labels
-        .parse(EXPOSED_PORT_LABEL, parse_port)
-        .map_err(|problem| declarations.problems.push(problem))
-        .unwrap_or(None);
-    declarations.drain = wharf_labels
-        .parse(DRAIN_LABEL, |text| parse_duration(text).map(Duration::from_millis))
-        .map_err(|problem| declarations.problems.push(problem))
-        .unwrap_or(None);
-    declarations.monitor = wharf_labels
-        .parse(MONITOR_LABEL, |text| parse_rule(text, Syntax::Detected))
-        .map_err(|problem| declarations.problems.push(problem))
-        .unwrap_or(None);
+    // An invalid value of these labels is reported, and then treated as absent.
+    let problems = &mut declarations.problems;
+    let exposed_port = wharf_labels.parse(EXPOSED_PORT_LABEL, parse_port);
+    declarations.exposed_port = keep_valid(exposed_port, problems);
+    let drain = wharf_labels.parse(DRAIN_LABEL, |text| parse_duration(text).map(Duration::from_millis));
+    declarations.drain = keep_valid(drain, problems);
+    let monitor = wharf_labels.parse(MONITOR_LABEL, |text| parse_rule(text, Syntax::Detected));
+    declarations.monitor = keep_valid(monitor, problems);
     wharf_labels.ignore(&[LIMITED_LABEL]);
     wharf_labels.report_rest(&mut declarations.problems);
     if reads_traefik {
@@ -241,12 +238,23 @@ pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> 
     declarations
 }
 
+/// Returns the value of an optional label, or adds its error to `problems`.
+fn keep_valid<T>(result: Result<Option<T>, LabelProblem>, problems: &mut Vec<LabelProblem>) -> Option<T> {
+    result.unwrap_or_else(|problem| {
+        problems.push(problem);
+        None
+    })
+}
+
+/// Reads Traefik's labels. `labels` holds those that are not read yet: each `take*`, `parse` or `ignore` call
+/// removes some, and the rest is reported as unsupported.
 fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations) {
     let enabling_label = labels.find_label("traefik.enable");
     match note_problem(labels.parse("traefik.enable", options::parse_flag), &mut declarations.problems) {
         Ok(Some(false)) => return,
         Ok(_) => {}
         Err(Unusable(reason)) => {
+            // It is unknown whether the service should be exposed, so all its routers become barriers.
             let routers = labels.take_groups("traefik.http.routers.").into_iter();
             let barriers =
                 routers.filter_map(|(name, options)| router::read_barrier(name, options, reason.clone()));
@@ -257,7 +265,7 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
     let docker = labels.take("traefik.docker.network");
     let swarm = labels.take("traefik.swarm.network");
     declarations.network = swarm.or(docker).map(str::to_owned);
-    // Traefik needs these to avoid failed requests during updates.
+    // Traefik needs these labels to avoid failed requests during updates, but Wharf's proxy does not.
     labels.ignore(&["traefik.docker.lbswarm", "traefik.swarm.lbswarm"]);
     labels.ignore_flag("traefik.docker.allownonrunning", false);
     let problems = &mut declarations.problems;
@@ -273,7 +281,8 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
     }
     let routers = labels.take_groups("traefik.http.routers.");
     // For a service without a router, Traefik would create one with its `defaultRule`. Wharf does not, and
-    // warns instead, unless the service only defines middlewares.
+    // warns instead about the label that suggests a route: a backend's label, or else `traefik.enable`. The
+    // latter suggests nothing if the service defines middlewares, which also need it.
     let defines_middlewares = !declarations.middlewares.is_empty();
     let exposing_label = if defines_middlewares { backend_label } else { backend_label.or(enabling_label) };
     let has_no_router = routers.is_empty() && declarations.routers.is_empty();
@@ -293,6 +302,11 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
             }
         }
     }
+    report_unsupported(&labels, problems);
+}
+
+/// Reports the labels of Traefik that were not read, with a hint that depends on their second part.
+fn report_unsupported(labels: &Options<'_>, problems: &mut Vec<LabelProblem>) {
     for (key, label) in labels.list_rest() {
         let hint = match key.split('.').nth(1) {
             Some("tcp" | "udp") => "Wharf's proxy routes only HTTP; publish the port with ports:",
@@ -308,6 +322,7 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
 /// Adds the error of a result to `problems`, and returns it as a reason.
 fn note_problem<T>(result: Result<T, LabelProblem>, problems: &mut Vec<LabelProblem>) -> Result<T, Unusable> {
     result.map_err(|problem| {
+        // Anything else than a label of Traefik is a setting from one of its configuration files.
         let kind = if is_traefik_label(&problem.label) { "label" } else { "setting" };
         let reason = format!("{kind} {} {}", problem.label, problem.message);
         problems.push(problem);

@@ -6,7 +6,7 @@
 //! * [`step`]: what middlewares do with a request; [`tls`]: settings for handshakes
 //! * [`table`]: all routes of a cluster; [`control`]: messages between an agent and its proxy
 //!
-//! Tables and messages travel as JSON between programs of different versions. So a new field needs a default.
+//! Programs of different versions exchange tables and messages as JSON, so a new field needs a default.
 
 pub mod control;
 pub mod host;

@@ -10,7 +10,8 @@ pub use parse::{Syntax, check_regex, estimate_rule, parse_range, parse_rule};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Condition for a request. `R` is the form of its regular expressions.
+/// Condition for a request. `R` is the type of its regular expressions: text in the routing table, and
+/// compiled in the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule<R = String> {
     /// All of these hold.
@@ -44,12 +45,14 @@ pub enum Rule<R = String> {
 }
 
 impl<R> Rule<R> {
-    /// Returns names and wildcards that cover every host whose requests can match. Returns `None` if any host
-    /// can.
+    /// Returns the hosts to which the rule is limited: names and wildcards that cover every request that can
+    /// match. Returns `None` if requests for any host may match.
     #[must_use]
     pub fn find_host_limit(&self) -> Option<Vec<&str>> {
         match self {
             Rule::Host(host) => Some(vec![host]),
+            // One limited condition limits a conjunction, but a disjunction is only limited if all its
+            // alternatives are.
             Rule::All(rules) => rules.iter().find_map(Rule::find_host_limit),
             Rule::Any(rules) => {
                 Some(rules.iter().map(Rule::find_host_limit).collect::<Option<Vec<_>>>()?.concat())

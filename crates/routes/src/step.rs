@@ -1,4 +1,5 @@
-//! Operations of middlewares on a request and its response.
+//! Steps of HTTP middlewares, such as redirects, logins and rate limits. The leader derives them from the
+//! labels of services, and each node's proxy applies them to the requests and responses of a route.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -108,11 +109,11 @@ pub struct BasicAuth {
     pub user_header: Option<String>,
 }
 
-/// Secret or config with users. A table only names it, because the leader derives tables without the key of
-/// secrets.
+/// Reference to a secret or config that contains users. The routing table does not contain the content,
+/// because the leader derives the table without the key that decrypts secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsersFile {
-    /// Its path in a container. Labels only give this field.
+    /// Its path in a container. Parsing the labels sets only this field; the leader adds the others.
     pub path: String,
     /// Its full name.
     pub name: String,
@@ -140,7 +141,7 @@ pub struct ErrorPages {
     pub rewrites: Vec<((u16, u16), u16)>,
     /// Path and query of a page, with `{status}`, `{originalStatus}` and `{url}`.
     pub query: String,
-    /// Tasks with the pages. Labels only give its name.
+    /// Tasks that serve the pages. Parsing the labels sets only the name; the leader adds the rest.
     pub backend: Backend,
 }
 
@@ -151,7 +152,7 @@ pub struct ForwardAuth {
     pub authority: String,
     /// Path and query of the URL.
     pub path: String,
-    /// Tasks to ask. Labels only give the port and the scheme.
+    /// Tasks to ask. Parsing the labels sets only the port and the scheme; the leader adds the services.
     pub pool: Pool,
     /// Headers of the request that the service gets; all if this is empty.
     pub request_headers: Vec<String>,

@@ -9,11 +9,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    rule::Rule,
-    step::Step,
-    tls::{Handshakes, TlsOptions},
-};
+use crate::{rule::Rule, step::Step, tls::Handshakes};
 
 /// Stack of the console's route. No stack of a user can have this name.
 pub const CONSOLE_STACK: &str = "_wharf";
@@ -30,13 +26,14 @@ pub struct Table {
     pub routes: Vec<Route>,
     /// Way to the tasks of each service that a pool names, by the service's id.
     pub services: BTreeMap<u64, Reach>,
-    /// Ids of the services that stop while they are idle. Their requests wake them, and wait.
+    /// Ids of the services that are scaled to zero (sleep) while they are idle. A request starts such a
+    /// service, and waits for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sleepers: Vec<u64>,
-    /// Ids of the services that are asleep now, and have a rule for monitors.
+    /// Ids of the services that sleep now, and have a rule for uptime monitors (`Backend::monitor`).
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub asleep: BTreeSet<u64>,
-    /// Ids of the services that a user has stopped. Their requests wait for no task.
+    /// Ids of the services that a user has stopped. Their requests are refused without waiting for a task.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped: BTreeSet<u64>,
     /// Settings for the handshakes of TLS.
@@ -54,20 +51,14 @@ impl Table {
     /// either are marked as broken.
     #[must_use]
     pub fn lower_for_old_agents(&self) -> Option<Table> {
-        let is_new = |step: &Step| match step {
+        let is_new_step = |step: &Step| match step {
             Step::BasicAuth(auth) => auth.users_file.is_some(),
             _ => matches!(step, Step::LimitInFlight { .. } | Step::ErrorPages(_)),
         };
-        let checks_clients = |options: &TlsOptions| options.client_auth.is_some();
-        let has_checks = self.handshakes.options.values().any(checks_clients);
-        let may_check_clients = |route: &Route| {
-            route.rule.find_host_limit().is_none_or(|hosts| {
-                let find = |host| self.handshakes.options.get(self.handshakes.find_name(host));
-                hosts.into_iter().any(|host| host.starts_with('*') || find(host).is_some_and(checks_clients))
-            })
-        };
+        let has_client_auth = self.handshakes.options.values().any(|options| options.client_auth.is_some());
         let needs_upgrade = |route: &Route| {
-            route.steps.iter().any(is_new) || (has_checks && route.serves_https && may_check_clients(route))
+            route.steps.iter().any(is_new_step)
+                || (has_client_auth && route.serves_https && self.may_use_client_auth(route))
         };
         if !self.routes.iter().any(needs_upgrade) {
             return None;
@@ -79,6 +70,16 @@ impl Table {
                 RouteTarget::Broken("the agent of this node needs an upgrade for this route".to_owned());
         }
         Some(table)
+    }
+
+    /// Returns whether a route may serve a host that asks for client certificates. That is assumed for a
+    /// route with a wildcard, or without a limit to hosts.
+    fn may_use_client_auth(&self, route: &Route) -> bool {
+        let Some(hosts) = route.rule.find_host_limit() else { return true };
+        hosts.into_iter().any(|host| {
+            let options = self.handshakes.options.get(self.handshakes.find_name(host));
+            host.starts_with('*') || options.is_some_and(|options| options.client_auth.is_some())
+        })
     }
 }
 
@@ -197,7 +198,8 @@ pub struct Pool {
 pub enum Port {
     /// This one.
     Fixed(u16),
-    /// The lowest that the image or the service exposes. The value is the lowest of the service.
+    /// The lowest port that the task's image or its service exposes, or else 80. The value is the service's
+    /// lowest port.
     Lowest(Option<u16>),
 }
 

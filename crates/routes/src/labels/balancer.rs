@@ -1,4 +1,8 @@
-//! Reads the labels `traefik.http.services.NAME.loadbalancer.*`.
+//! Reads the labels `traefik.http.services.NAME.loadbalancer.*` into a backend: the port, the protocol and
+//! the sticky cookie with which a route reaches its tasks.
+//!
+//! `Options` holds the labels that are not read yet, and each call removes those that it handles.
+//! `refuse_rest` fails if any remain, and `report_rest` only warns about them.
 
 use anyhow::{Result, anyhow};
 
@@ -20,14 +24,14 @@ pub(super) fn read_backend(
     let mut server = balancer.take_prefixed("server.");
     let port = server.parse("port", parse_port)?.map_or(Port::Lowest(None), Port::Fixed);
     let scheme = server.parse("scheme", parse_scheme)?.unwrap_or_default();
-    // In Traefik, this one concerns only `server.url`.
+    // In Traefik, `preservepath` only affects `server.url`, which is refused below.
     server.ignore(&["preservepath"]);
     server.warn("weight");
     server.refuse_rest()?;
     server.report_rest(problems);
     let replaces_host = balancer.parse("passhostheader", parse_flag)? == Some(false);
     let sticky = read_sticky(name, &mut balancer, problems)?;
-    // Responses are never buffered.
+    // The proxy never buffers responses, so it needs no flush interval.
     balancer.ignore(&["responseforwarding.flushinterval"]);
     if let Some((_, label)) = balancer.take_prefixed("healthcheck.").list_rest().next() {
         problems.push(LabelProblem::new(

@@ -16,9 +16,9 @@ use crate::control::Entrance;
 /// Settings that the labels of a router make explicitly. It inherits the others from its entry points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choices {
-    /// True if `entrypoints` names the one for HTTP.
+    /// True if the label `entrypoints` names the entry point for HTTP.
     pub on_http: bool,
-    /// True if `entrypoints` names the one for HTTPS.
+    /// True if the label `entrypoints` names the entry point for HTTPS.
     pub on_https: bool,
     /// Value of `tls`; `None` without such a label.
     pub tls: Option<bool>,
@@ -29,8 +29,8 @@ pub struct Choices {
 /// Settings of the entry points for HTTP and HTTPS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntryPoints {
-    /// The one for HTTP, and the one for HTTPS.
-    points: [EntryPoint; 2],
+    http: EntryPoint,
+    https: EntryPoint,
     /// True if some entry point has `asDefault`. A router that names no entry point then uses only these,
     /// instead of all.
     has_defaults: bool,
@@ -61,19 +61,21 @@ impl EntryPoints {
     pub fn with_https() -> Self {
         let http = EntryPoint { exists: true, redirects: true, ..EntryPoint::default() };
         let https = EntryPoint { exists: true, has_tls: true, ..EntryPoint::default() };
-        EntryPoints { points: [http, https], keeps_plain_routers: true, ..EntryPoints::default() }
+        EntryPoints { http, https, keeps_plain_routers: true, ..EntryPoints::default() }
     }
 
     /// Reads the entry points from the options of a container. Returns `None` if it is not Traefik, or sets
     /// none. As in Traefik, environment variables are only read if there are no arguments.
     #[must_use]
     pub fn read_container(image: &str, arguments: &[&str], environment: &Labels) -> Option<Self> {
+        // `docker.io/library/traefik:v3@sha256:...` gives `traefik`.
         let repository = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
         if repository != "traefik" {
             return None;
         }
         let mut settings = parse_arguments(arguments);
         if settings.is_empty() {
+            // `TRAEFIK_ENTRYPOINTS_WEB_ADDRESS` is the option `entrypoints.web.address`.
             let variables = environment.iter().filter_map(|(name, value)| {
                 Some((name.strip_prefix("TRAEFIK_")?.replace('_', "."), value.clone()))
             });
@@ -96,14 +98,16 @@ impl EntryPoints {
         for (name, mut options) in groups {
             let is_default = matches!(options.take("asdefault").map(parse_flag), Some(Ok(true)));
             found.has_defaults |= is_default;
+            // The port decides which of Wharf's entry points is meant. For other ports, the name decides,
+            // such as `web` or `websecure`.
             let entrance = match options.take("address").and_then(|address| address.rsplit(':').next()) {
                 Some("80" | "80/tcp") => Some(Entrance::Http),
                 Some("443" | "443/tcp") => Some(Entrance::Https),
                 _ => find_entrance(&name),
             };
             let Some(entrance) = entrance else { continue };
-            let [http, https] = &mut found.points;
-            let point = if entrance == Entrance::Https { https } else { http };
+
+            let point = if entrance == Entrance::Https { &mut found.https } else { &mut found.http };
             point.exists = true;
             point.is_default |= is_default;
             if let Err(problem) = point.read(&mut options) {
@@ -120,38 +124,54 @@ impl EntryPoints {
     }
 
     /// Applies the inherited settings to a router. Returns the inherited middlewares, which run before the
-    /// router's own.
+    /// router's own. A router in Wharf's short form has no `choices`, and inherits nothing.
     pub fn complete(&self, router: &mut Router) -> Vec<String> {
         let Some(choices) = router.choices else { return Vec::new() };
-        let [http, https] = &self.points;
-        let gets_router = |point: &EntryPoint| point.exists && (point.is_default || !self.has_defaults);
-        let (on_http, on_https) = match (choices.on_http, choices.on_https) {
-            (false, false) => (gets_router(http), gets_router(https)),
-            named => named,
-        };
+        // A router that names no entry point is attached to the default entry points.
+        let is_default = |point: &EntryPoint| point.exists && (point.is_default || !self.has_defaults);
+        let names_entry_point = choices.on_http || choices.on_https;
+        let on_http = if names_entry_point { choices.on_http } else { is_default(&self.http) };
+        let on_https = if names_entry_point { choices.on_https } else { is_default(&self.https) };
         if let Some(problem) = &self.problem {
             router.receiver = Receiver::Broken(problem.clone());
         } else if !on_http && !on_https {
             let reason = "Traefik's options put it at an entry point that Wharf's proxy does not have; set its entrypoints";
             router.receiver = Receiver::Broken(reason.to_owned());
         }
-        if choices.tls.is_none() && on_https {
+        // A router with its own `tls` labels keeps these settings.
+        if choices.tls.is_none() {
+            self.inherit_tls(router, on_http, on_https);
+        }
+        // Without an ACME resolver, Traefik would not have requested a public certificate either.
+        if self.lacks_resolver && !choices.has_resolver && router.tls == Tls::Public {
+            router.tls = Tls::Internal;
+        }
+        self.list_inherited_middlewares(router)
+    }
+
+    /// Sets a router's use of TLS and its redirect, from the entry points to which it is attached.
+    fn inherit_tls(&self, router: &mut Router, on_http: bool, on_https: bool) {
+        let EntryPoints { http, https, .. } = self;
+        if on_https {
             if https.has_tls || http.redirects {
-                // A router of the HTTP entry point stays on port 80, if only to redirect. Otherwise, a
-                // broader route would get its paths there.
                 router.tls = Tls::Public;
+                // A router that is also attached to the HTTP entry point stays on port 80, if only to
+                // redirect. Otherwise, a broader route would receive its paths there.
                 router.serves_http = on_http;
                 router.redirects = on_http && http.redirects;
             }
             router.domains.extend(https.domains.iter().cloned());
             router.tls_options.clone_from(&https.tls_options);
-        } else if choices.tls.is_none() && on_http {
+        } else if on_http {
             router.tls = Tls::Off;
             router.redirects = http.redirects && !self.keeps_plain_routers;
         }
-        if self.lacks_resolver && !choices.has_resolver && router.tls == Tls::Public {
-            router.tls = Tls::Internal;
-        }
+    }
+
+    /// Returns the middlewares of the entry points at which a router serves requests, and does not only
+    /// redirect them.
+    fn list_inherited_middlewares(&self, router: &Router) -> Vec<String> {
+        let EntryPoints { http, https, .. } = self;
         let mut inherited = Vec::new();
         if router.serves_http && !router.redirects {
             inherited.clone_from(&http.middlewares);
@@ -176,7 +196,8 @@ fn parse_arguments(arguments: &[&str]) -> Labels {
             None => (option, arguments.next_if(|next| !next.starts_with('-')).map_or("true", |value| *value)),
         };
         let name = name.to_ascii_lowercase();
-        // Traefik joins the values of a repeated list.
+        // Traefik joins the values of a repeated list option. The first value gets a leading comma, which the
+        // list parser ignores.
         let is_list = name.ends_with(".middlewares");
         let setting = settings.entry(name).or_default();
         *setting = if is_list { format!("{setting},{value}") } else { value.to_owned() };
@@ -185,6 +206,8 @@ fn parse_arguments(arguments: &[&str]) -> Labels {
 }
 
 impl EntryPoint {
+    /// Adds the options of one of Traefik's entry points. Several of them can map to the same entry point of
+    /// Wharf, so their settings are merged.
     fn read(&mut self, options: &mut Options<'_>) -> Result<(), super::LabelProblem> {
         self.redirects |= options.take("http.redirections.entrypoint.to").is_some()
             && options.take("http.redirections.entrypoint.scheme").is_none_or(|scheme| scheme == "https");

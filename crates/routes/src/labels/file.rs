@@ -1,6 +1,10 @@
 //! Reads the settings from Traefik's configuration files. They arrive flattened into labels without the
 //! prefix `traefik.`, such as `http.middlewares.gzip.compress`. Paths of other files, such as CA
 //! certificates, are already replaced by the contents of these files.
+//!
+//! `Options` holds the settings that are not read yet, and each call removes those that it handles.
+//! `refuse_rest` fails if any remain, and `report_rest` only warns about them. An *entry point* is one of
+//! Traefik's listening ports.
 
 use std::collections::BTreeMap;
 
@@ -62,6 +66,7 @@ fn read_tls_options(
     mut options: Options<'_>,
     problems: &mut Vec<LabelProblem>,
 ) -> Result<TlsOptions, LabelProblem> {
+    // These are minor versions: 2 stands for TLS 1.2, and 3 for TLS 1.3.
     let lowest = options.parse("minversion", parse_minor_version)?.unwrap_or(2);
     let highest = options.parse("maxversion", |text| match parse_minor_version(text)? {
         highest if highest < lowest.max(2) => Err(anyhow!("it leaves neither TLS 1.2 nor TLS 1.3")),
@@ -82,11 +87,14 @@ fn read_tls_options(
             problems.push(LabelProblem::new(label.trim_end_matches("[0]"), "has no effect", hint));
         }
     }
+    // The empty key belongs to a set of options without any content.
     options.ignore(&["", "preferserverciphersuites"]);
     options.report_rest(problems);
     Ok(TlsOptions { only_version, client_auth })
 }
 
+/// Reads the settings for client certificates. Without `clientAuthType`, certificates are required if there
+/// are CA files.
 fn read_client_auth(options: &mut Options<'_>) -> Result<Option<ClientAuth>, LabelProblem> {
     let authorities = options.parse_list("cafiles", parse_text)?.join("\n");
     let policy = options.parse("clientauthtype", |text| match text {

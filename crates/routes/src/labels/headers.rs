@@ -1,5 +1,8 @@
 //! Reads the options of Traefik's middleware `headers`: redirects to HTTPS, HSTS, custom and security
 //! headers, and CORS.
+//!
+//! `Options` holds the labels that are not read yet, and each call removes the label that it handles. The
+//! caller warns about the rest, so `ignore*` accepts an option silently.
 
 use super::{
     LabelProblem,
@@ -28,6 +31,7 @@ const VALUES: [(&str, &str); 7] = [
 ];
 
 pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, LabelProblem> {
+    // This option protects a route but is not supported, so it makes the middleware unusable.
     options.refuse("allowedhosts")?;
     let mut steps = Vec::new();
     let is_temporary = options.parse_flag("ssltemporaryredirect")?;
@@ -41,7 +45,7 @@ pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, Label
     // The proxy knows the scheme by itself, and RFC 6797 forbids the header for HSTS without TLS.
     options.ignore_value("sslproxyheaders.x-forwarded-proto", |scheme| scheme == "https");
     options.ignore_flag("forcestsheader", false);
-    // In Traefik, this one concerns only `allowedhosts` and `sslhost`.
+    // In Traefik, `hostsproxyheaders` only affects `allowedhosts` and `sslhost`.
     options.ignore(&["hostsproxyheaders"]);
     let subdomains = options.parse_flag("stsincludesubdomains")?;
     let preload = options.parse_flag("stspreload")?;
@@ -75,13 +79,14 @@ pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, Label
 
 fn read_cors(options: &mut Options<'_>) -> Result<Cors, LabelProblem> {
     let mut origins = options.parse_list("accesscontrolalloworiginlist", parse_header_value)?;
-    // The first releases of Traefik 2 have this name.
+    // The first releases of Traefik 2 use this name for the same option.
     origins.extend(options.parse_list("accesscontrolalloworigin", parse_header_value)?);
     let mut cors = Cors {
         origins,
         origin_regexes: options.parse_list("accesscontrolalloworiginlistregex", check_regex)?,
         ..Cors::default()
     };
+    // Each option is named like its header, without the hyphens.
     let mut read_header = |name: &str| {
         let values = options.parse_list(&name.replace('-', ""), parse_header_value)?;
         Ok((!values.is_empty()).then(|| (name.to_owned(), values.join(","))))

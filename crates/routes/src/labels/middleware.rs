@@ -3,6 +3,10 @@
 //!
 //! Unknown options usually cause only a warning. In middlewares that control access, they make the middleware
 //! unusable, because ignoring them could leave a route unprotected.
+//!
+//! `Options` holds the labels that are not read yet, under their remaining lowercase names, and each call
+//! removes those that it handles. `ignore*` accepts a label silently. `refuse_rest` fails if any labels
+//! remain, and `report_rest` only warns about them.
 
 use std::num::NonZeroU32;
 
@@ -25,9 +29,12 @@ use crate::{
     table::{Backend, Pool, Port, Scheme},
 };
 
-/// Highest cost of a hash of bcrypt. A check with it takes a second, and each further step doubles that.
+/// Highest allowed cost of a bcrypt hash. A check at this cost takes a second, and each further step doubles
+/// that.
 const MAX_BCRYPT_COST: u32 = 14;
 
+/// Reads the labels of one middleware, whose remaining names are `KIND.OPTION`. They must all have the same
+/// kind.
 pub(super) fn read_middleware(
     mut labels: Options<'_>,
     problems: &mut Vec<LabelProblem>,
@@ -43,7 +50,8 @@ pub(super) fn read_middleware(
             "give it another name",
         ));
     }
-    // A middleware without options is written as `compress=true`.
+    // A middleware without options is written as `compress=true`, and that label has the empty key here.
+    // `compress=false` turns it off.
     if options.take("").is_some_and(|value| value.eq_ignore_ascii_case("false")) && options.is_empty() {
         return Ok(Middleware::Steps(Vec::new()));
     }
@@ -59,7 +67,7 @@ pub(super) fn read_middleware(
     Ok(middleware)
 }
 
-/// Returns the action of a middleware, or `None` if it needs none.
+/// Returns the step for a middleware, or `None` if the proxy has nothing to do for it.
 fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, LabelProblem> {
     Ok(Some(match kind {
         "redirectscheme" => Step::RedirectScheme {
@@ -87,6 +95,8 @@ fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, Labe
         "stripprefixregex" => Step::StripPrefixRegex(options.require_list("regex", check_regex)?),
         "addprefix" => Step::AddPrefix(options.require("prefix", parse_text)?),
         "replacepath" => {
+            // This is converted to a regular expression that matches the whole path. In its replacement, a
+            // literal `$` is written as `$$`.
             let text = options.require("path", parse_text)?.replace('$', "$$");
             Step::ReplacePath(Replacement { regex: "(?s)^.*$".to_owned(), text })
         }
@@ -109,12 +119,13 @@ fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, Labe
                 .filter(|bytes| *bytes > 0)
                 .map(Step::LimitBody));
         }
-        // The proxy always tries other tasks when that is safe.
+        // This needs no step, because the proxy always retries with other tasks when that is safe.
         "retry" => {
             options.ignore(&["attempts", "initialinterval"]);
             return Ok(None);
         }
-        // The proxy never guesses the type of a response.
+        // The proxy never guesses the type of a response. So only `autodetect=false` is accepted silently,
+        // and other forms cause a warning.
         "contenttype" => {
             let label = options.any_label;
             if options.is_empty() {
@@ -134,6 +145,8 @@ fn read_replacement(options: &mut Options<'_>) -> Result<Replacement, LabelProbl
     })
 }
 
+/// Returns `None` if `average` is missing or 0, which means no limit. The default period is 1000
+/// milliseconds.
 fn read_rate_limit(options: &mut Options<'_>) -> Result<Option<Step>, LabelProblem> {
     let period = options.parse("period", parse_duration)?.filter(|period| *period > 0).unwrap_or(1000);
     let burst = options.parse("burst", parse_number)?.unwrap_or(1).max(1);
@@ -145,12 +158,14 @@ fn read_request_group(options: &mut Options<'_>) -> Result<RequestGroup, LabelPr
     if let Some(name) = options.parse("requestheadername", parse_header_name)? {
         return Ok(RequestGroup::Header(name));
     }
-    // The setting `--trusted-proxies` decides which address is the client's.
+    // Any `ipstrategy` groups the requests by client. Its details are ignored, because the proxy's setting
+    // `--trusted-proxies` decides which address is the client's.
     Ok(if options.take_prefixed("ipstrategy").is_empty() { RequestGroup::Host } else { RequestGroup::Client })
 }
 
 fn read_error_pages(options: &mut Options<'_>) -> Result<ErrorPages, LabelProblem> {
     let mut rewrites = Vec::new();
+    // These labels have the form `statusrewrites.500-599=503`.
     for (range, mut target) in options.take_groups("statusrewrites.") {
         rewrites.push(target.require("", |status| Ok((parse_statuses(&range)?, parse_status(status)?)))?);
     }
@@ -198,7 +213,7 @@ fn read_basic_auth(options: &mut Options<'_>) -> Result<BasicAuth, LabelProblem>
 pub fn parse_users_file(text: &str) -> impl Iterator<Item = Result<(String, String)>> {
     let lines =
         text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    // A line may be a part of any other secret, so the problem repeats nothing of it.
+    // The file may by mistake be some other secret, so the error quotes nothing of the line.
     lines.map(|(line, number): (&str, usize)| {
         parse_user(line).map_err(|_| anyhow!("line {number} is no name with a hash of MD5, SHA-1 or bcrypt"))
     })

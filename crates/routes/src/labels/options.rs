@@ -16,7 +16,7 @@ use super::{LabelProblem, is_traefik_label};
 pub(super) struct Options<'a> {
     /// Full name and value of each label.
     labels: BTreeMap<String, (&'a str, &'a str)>,
-    /// Full name of any of the labels, for problems that concern all of them.
+    /// Full name of one of the labels, which is named in problems that concern the whole group.
     pub(super) any_label: &'a str,
     /// Problems that leave the rest usable. They are reported with the labels that were not taken.
     pub(super) warnings: Vec<LabelProblem>,
@@ -29,6 +29,7 @@ impl<'a> Options<'a> {
         Options { labels: labels.collect(), ..Options::default() }
     }
 
+    /// Returns the full name of the label with this key.
     pub(super) fn find_label(&self, key: &str) -> Option<&'a str> {
         self.labels.get(key).map(|(label, _)| *label)
     }
@@ -53,11 +54,15 @@ impl<'a> Options<'a> {
         self.ignore_value(key, |value| parse_flag(value).is_ok_and(|flag| flag == fixed));
     }
 
-    /// Removes a label that has no effect but protects nothing, and warns of it.
+    /// Removes a label that the proxy does not support, and adds a warning. This is only for labels that do
+    /// not protect a route.
     pub(super) fn warn(&mut self, key: &str) {
-        self.warnings.extend(self.labels.remove(key).map(|(label, _)| describe_ineffective(label)));
+        if let Some((label, _)) = self.labels.remove(key) {
+            self.warnings.push(describe_ineffective(label));
+        }
     }
 
+    /// Removes a label, and parses its value. Returns `None` if the label is missing or empty.
     pub(super) fn parse<T>(
         &mut self,
         key: &str,
@@ -87,7 +92,7 @@ impl<'a> Options<'a> {
         )
     }
 
-    /// Parses values that are separated by commas, or numbered as in `key[0]`.
+    /// Removes and parses a list. It can be written as `key=a,b`, or as `key[0]=a` and `key[1]=b`.
     pub(super) fn parse_list<T>(
         &mut self,
         key: &str,
@@ -99,11 +104,11 @@ impl<'a> Options<'a> {
         let lists = self.labels.remove(key).into_iter().chain(numbered.into_iter().map(|(_, label)| label));
         let mut items = Vec::new();
         for (label, list) in lists {
-            // An item of a list in a file is one value, which may contain commas.
-            let is_item = label.ends_with(']') && !is_traefik_label(label);
-            for item in
-                list.split(|next| next == ',' && !is_item).map(str::trim).filter(|item| !item.is_empty())
-            {
+            // Settings from Traefik's files have no prefix `traefik.`. There, a numbered item is a single
+            // value, which may contain commas.
+            let is_single_value = label.ends_with(']') && !is_traefik_label(label);
+            let is_separator = |character: char| character == ',' && !is_single_value;
+            for item in list.split(is_separator).map(str::trim).filter(|item| !item.is_empty()) {
                 items.push(parse(item).map_err(|cause| describe_invalid(label, &cause))?);
             }
         }
@@ -255,7 +260,8 @@ pub(super) fn parse_token(text: &str) -> Result<String> {
 
 pub(super) fn parse_header_name(text: &str) -> Result<String> {
     let name = parse_token(text)?.to_ascii_lowercase();
-    // With another length than the body has, a task would take a part of the body for the next request.
+    // If a middleware set a wrong length, a task would take a part of the body for the next request (request
+    // smuggling).
     if matches!(name.as_str(), "content-length" | "transfer-encoding") {
         bail!("only the proxy can set {text}");
     }
@@ -263,7 +269,7 @@ pub(super) fn parse_header_name(text: &str) -> Result<String> {
 }
 
 pub(super) fn parse_header_value(text: &str) -> Result<String> {
-    // YAML's blocks are a usual way to write long policies.
+    // Long policies are often written as multi-line YAML blocks, so line breaks become spaces.
     let value = text.replace(['\r', '\n', '\t'], " ");
     if value.contains(char::is_control) { Err(anyhow!("it has a control character")) } else { Ok(value) }
 }

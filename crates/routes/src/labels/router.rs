@@ -1,8 +1,15 @@
-//! Reads the labels `traefik.http.routers.NAME.*`.
+//! Reads the labels `traefik.http.routers.NAME.*`. A *router* selects requests by a rule, and passes them to
+//! its *receiver*, usually a backend. Its *entry points* are the listening ports at which it serves.
 //!
-//! Errors fail closed. If the rule is known but another option is invalid, the router stays, with a broken
-//! receiver. If the router cannot be read at all, [`read_barrier`] estimates which requests it was meant for,
-//! so that these do not fall through to a broader route without its protection.
+//! Errors fail closed, so that requests do not fall through to a broader route that lacks the router's
+//! protection:
+//!
+//! * If the rule is known but another option is invalid, the router stays, with `Receiver::Broken`. Its
+//!   requests are refused.
+//! * If the router cannot be read at all, [`read_barrier`] creates a *barrier*: a broken router for the
+//!   requests that it was probably meant for.
+//!
+//! `Options` holds the labels that are not read yet, and each call removes those that it handles.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +77,8 @@ pub(super) fn read_barrier(name: String, mut options: Options<'_>, reason: Strin
     Some(router)
 }
 
+/// Returns a router with default settings, which serves HTTP and HTTPS. As in Traefik, the default priority
+/// is the length of the rule.
 pub(super) fn create_router(name: String, rule: Rule, rule_text: String, receiver: Receiver) -> Router {
     Router {
         name,
@@ -87,6 +96,8 @@ pub(super) fn create_router(name: String, rule: Rule, rule_text: String, receive
     }
 }
 
+/// Reads the priority, the middlewares and the TLS settings into `router`. It stops at the first invalid
+/// option.
 fn read_options(
     router: &mut Router,
     options: &mut Options<'_>,
@@ -112,6 +123,8 @@ fn read_options(
     let has_tls = tls == Some(true);
     let resolver = tls_options.take("certresolver");
     router.choices = Some(Choices { on_http, on_https, tls, has_resolver: resolver.is_some() });
+    // A router with TLS serves only HTTPS. Any other router serves HTTP, unless it names only the entry point
+    // for HTTPS.
     router.serves_http = !has_tls && (on_http || !on_https);
     router.tls = if resolver == Some("internal") {
         Tls::Internal
@@ -173,7 +186,8 @@ fn read_entry_points(
         }
     }
     if let Some(name) = unknown {
-        // Such an entry point is often a port that only a private network reaches.
+        // Such an entry point is often a port that only a private network reaches. Serving the router at the
+        // public ports instead would expose it, so it is an error unless the router also names one of them.
         let message = format!("names the entry point {name:.80?}, which Wharf's proxy does not have");
         let problem = LabelProblem::new(label, message, "write web for port 80, or websecure for port 443");
         if !on_http && !on_https {

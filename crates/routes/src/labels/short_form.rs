@@ -1,4 +1,6 @@
-//! Reads Wharf's short form of a route: `[http://]HOST[:PORT][/PATH]`.
+//! Reads Wharf's short form of a route, the label `wharf.route`: `[http://]HOST[:PORT][/PATH]`, such as
+//! `shop.example.org:8080/api`. `PORT` is the port of the containers. Without `http://`, the route uses HTTPS
+//! with a public certificate.
 
 use anyhow::{Result, bail};
 
@@ -16,7 +18,7 @@ pub fn check_short_route(text: &str) -> Result<()> {
     parse_route(String::new(), text).map(drop)
 }
 
-/// Returns the router of the console, which has the highest priority.
+/// Returns the router for the host name of the web console. It has the highest priority.
 #[must_use]
 pub fn create_console_router(host: &str) -> Router {
     let router =
@@ -57,11 +59,13 @@ fn parse_route(name: String, text: &str) -> Result<Router> {
         bail!("{path:.80?} is no path");
     }
     let mut rule_text = format!("Host(`{host}`)");
-    // A name comes before a wildcard that covers it, even if both have the same length.
+    // As in Traefik, the priority is the length of the rule's text. The bonus lets `a.example.org` win
+    // against `*.example.org`, which has the same length.
     let priority_bonus = usize::from(!host.starts_with('*'));
     let mut rule = Rule::Host(host);
     if !path.is_empty() {
         rule_text.push_str(&format!(" && PathPrefix(`{path}`)"));
+        // Only whole segments match, so `/api` does not match `/apis`.
         rule = Rule::All(vec![
             rule,
             Rule::Any(vec![Rule::Path(path.to_owned()), Rule::PathPrefix(format!("{path}/"))]),
@@ -69,7 +73,6 @@ fn parse_route(name: String, text: &str) -> Result<Router> {
     }
     Ok(Router {
         priority: i64::try_from(rule_text.len() + priority_bonus).unwrap_or(i64::MAX),
-
         serves_http: is_plain,
         tls: if is_plain { Tls::Off } else { Tls::Public },
         ..create_router(name, rule, text.to_owned(), Receiver::Own(port))

@@ -1,4 +1,5 @@
-//! Compares the requests that two rules match.
+//! Compares the sets of requests that two routing rules match, for example to find a route that another route
+//! makes unreachable.
 
 use super::Rule;
 use crate::host::covers;
@@ -13,8 +14,11 @@ impl Rule {
         match (self, other) {
             (Rule::All(parts), _) => parts.iter().all(|part| part.includes(other, steps)),
             (_, Rule::Any(parts)) => parts.iter().all(|part| self.includes(part, steps)),
+            // If no single alternative includes `other`, the cases below can still apply.
             (Rule::Any(parts), _) if parts.iter().any(|part| part.includes(other, steps)) => true,
+            // Every request matches this prefix.
             (Rule::PathPrefix(prefix), _) if prefix == "/" => true,
+            // A conjunction matches no more requests than any of its parts.
             (_, Rule::All(parts)) => parts.iter().any(|part| self.includes(part, steps)),
             (Rule::Host(pattern), Rule::Host(host)) => covers(pattern, host),
             (Rule::PathPrefix(prefix), Rule::Path(path) | Rule::PathPrefix(path)) => path.starts_with(prefix),
@@ -29,6 +33,7 @@ impl Rule {
             (Some(own), Some(others)) => {
                 own.iter().any(|one| others.iter().any(|other| covers(one, other) || covers(other, one)))
             }
+            // `None` stands for any host, and an empty list for a rule that matches nothing.
             (Some(hosts), None) | (None, Some(hosts)) => !hosts.is_empty(),
             (None, None) => true,
         }

@@ -30,7 +30,8 @@ pub(super) fn translate_regex(text: &str) -> String {
     translator.output
 }
 
-/// Returns whether the text after a brace makes it a repetition. Any other brace stands for itself.
+/// Returns whether the text after `{` makes it a repetition: `2}`, `2,}` or `2,5}`, without leading zeros. In
+/// Go, any other brace is a literal.
 fn begins_with_counts(text: &str) -> bool {
     let is_count = |count: &str| {
         count.bytes().all(|byte| byte.is_ascii_digit())
@@ -82,7 +83,9 @@ impl<'a> Translator<'a> {
         if self.accept("Q") {
             let (literal, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
             self.rest = rest;
-            literal.chars().for_each(|character| self.add_literal(character));
+            for character in literal.chars() {
+                self.add_literal(character);
+            }
         } else if self.accept("b") {
             self.output.push_str(r"(?-u:\b)");
         } else if self.accept("B") {
@@ -111,6 +114,8 @@ impl<'a> Translator<'a> {
             self.add_literal(letter);
             return false;
         }
+        // `\p` and `\P` name Unicode classes. `\x`, `\u` and `\U` give character codes. Their argument is
+        // copied here, so that it is not translated as other syntax.
         let is_class = matches!(letter, 'p' | 'P');
         if is_class && let Some(name) = self.take_between("{^", "}") {
             self.output.extend([if letter == 'p' { r"\P{" } else { r"\p{" }, name, "}"]);
@@ -159,11 +164,13 @@ impl<'a> Translator<'a> {
                 }
             }
             if self.accept("]") {
-                return self.output.push(']');
+                self.output.push(']');
+                return;
             }
         }
     }
 
+    /// Removes a POSIX class such as `[:alpha:]`, if one comes next, and returns its name.
     fn take_class_name(&mut self) -> Option<&'a str> {
         let (name, _) = self.rest.strip_prefix("[:")?.split_once(":]")?;
         regex_syntax::ast::ClassAsciiKind::from_name(name.strip_prefix('^').unwrap_or(name))?;
@@ -180,11 +187,11 @@ impl<'a> Translator<'a> {
         false
     }
 
-    /// Translates what follows `(`. Only Go allows a name to occur twice or to begin with a digit, so such a
-    /// group keeps just its number.
+    /// Translates what follows `(`. Unlike the crate, Go allows a group's name to occur twice or to begin
+    /// with a digit. Such a name is dropped, and the group keeps only its number.
     fn translate_group(&mut self) {
         self.output.push('(');
-        // `(?<=` and `(?<!` look behind, which neither syntax allows.
+        // `(?<=` and `(?<!` begin no name but a lookbehind. They are copied, so that the crate reports them.
         let is_name = |name: &str| {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         };

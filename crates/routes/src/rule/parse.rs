@@ -24,7 +24,7 @@ use crate::host::parse_host;
 
 /// Largest length of a rule or a regular expression, in bytes.
 const MAX_LENGTH: usize = 8192;
-/// Largest number of nested parentheses and negations. JSON parsers limit the depth of what they read.
+/// Largest number of nested parentheses and negations. Rules are sent as JSON, whose parsers limit the depth.
 const MAX_DEPTH: usize = 8;
 /// Largest number of hosts that are taken from an invalid rule.
 const MAX_GUESSED_HOSTS: usize = 1000;
@@ -32,7 +32,7 @@ const MAX_GUESSED_HOSTS: usize = 1000;
 /// Version of Traefik for which a rule is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
-    /// A value with a placeholder is of version 2, and any other of version 3.
+    /// Decided for each value: version 2 if it has a placeholder such as `{id}`, and otherwise version 3.
     Detected,
     /// Version 2.
     Second,
@@ -53,13 +53,14 @@ pub fn parse_rule(text: &str, syntax: Syntax) -> Result<Rule> {
 /// or all requests if there are none.
 #[must_use]
 pub fn estimate_rule(text: &str, syntax: Syntax) -> Rule {
-    Parser { rest: text, syntax, is_lenient: true, is_negated: false }.parse_all().unwrap_or_else(|_| {
-        let text = text.to_ascii_lowercase().replace(' ', "");
-        let arguments =
-            text.split("host(").skip(1).filter_map(|rest| rest.split([')', '(', '&', '|']).next());
-        let hosts: Vec<Rule> = arguments.flat_map(guess_hosts).take(MAX_GUESSED_HOSTS).collect();
-        if hosts.is_empty() { Rule::All(hosts) } else { Rule::Any(hosts) }
-    })
+    if let Ok(rule) = (Parser { rest: text, syntax, is_lenient: true, is_negated: false }).parse_all() {
+        return rule;
+    }
+    // The argument of each `Host(` ends at the next parenthesis or operator.
+    let text = text.to_ascii_lowercase().replace(' ', "");
+    let arguments = text.split("host(").skip(1).filter_map(|rest| rest.split([')', '(', '&', '|']).next());
+    let hosts: Vec<Rule> = arguments.flat_map(guess_hosts).take(MAX_GUESSED_HOSTS).collect();
+    if hosts.is_empty() { Rule::All(Vec::new()) } else { Rule::Any(hosts) }
 }
 
 /// Returns the hosts in a text such as `https://a.example.org:8080` or `'a', 'b'`.
@@ -166,15 +167,23 @@ impl Parser<'_> {
         }
         self.expect(")")?;
         match create_matcher(name, &values, self.syntax) {
-            Err(cause) if !self.is_lenient => Err(cause),
-            // Under a negation, a matcher that never matches widens the rule.
-            Err(_) if self.is_negated => Ok(Rule::Any(Vec::new())),
-            // An empty host, as from a variable without a value, matches no request.
-            Err(_) if name.eq_ignore_ascii_case("host") => {
-                Ok(Rule::Any(values.iter().flat_map(|value| guess_hosts(value)).collect()))
-            }
-            Err(_) => Ok(Rule::All(Vec::new())),
-            valid => valid,
+            Err(_) if self.is_lenient => Ok(self.replace_invalid_matcher(name, &values)),
+            result => result,
+        }
+    }
+
+    /// Returns a replacement for an invalid matcher, with which the whole rule matches all requests that it
+    /// may have been meant for.
+    fn replace_invalid_matcher(&self, name: &str, values: &[String]) -> Rule {
+        if self.is_negated {
+            // This never matches, so its negation always does.
+            Rule::Any(Vec::new())
+        } else if name.eq_ignore_ascii_case("host") {
+            // Only the hosts that can be guessed match. So an empty host, as from an unset variable, does not
+            // block all hosts.
+            Rule::Any(values.iter().flat_map(|value| guess_hosts(value)).collect())
+        } else {
+            Rule::All(Vec::new())
         }
     }
 
@@ -249,6 +258,8 @@ fn create_matcher(name: &str, values: &[String], syntax: Syntax) -> Result<Rule>
         ("headerregexp" | "headersregexp", [key, value]) => {
             Ok(Rule::HeaderRegex(key.to_ascii_lowercase(), check_regex(value)?))
         }
+        // Version 2 writes ``Query(`a=1`, `b=2`)``, where all pairs must match. Version 3 writes ``Query(`a`,
+        // `1`)``.
         ("query", _) if syntax != Syntax::Third && values.iter().all(|pair| pair.contains('=')) => {
             let pairs = values.iter().filter_map(|pair| pair.split_once('='));
             let create = |(key, value): (&str, &str)| {
