@@ -1,5 +1,5 @@
-//! Settings for the handshake of TLS, as Traefik's `tls.options` have them. They belong to hosts, because a
-//! proxy has to choose them before it sees a request.
+//! Settings for TLS handshakes, like Traefik's `tls.options`. They belong to hosts instead of routes, because
+//! a proxy must choose them by the host name in the handshake (SNI), before it sees a request.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ pub struct ClientAuth {
 }
 
 impl Handshakes {
-    /// Returns whether all hosts have the proxy's own settings.
+    /// Returns whether no options are declared, so that all hosts use the proxy's defaults.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.options.is_empty()

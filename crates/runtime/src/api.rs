@@ -255,9 +255,12 @@ impl ExecSpec {
 pub struct AttachOptions {
     /// Connect the client's input, if the container keeps its input open.
     pub input: bool,
-    /// The client owns the container. Output waits until this client has read it. Input ends when this client
-    /// drops the streams without detaching, but a terminal stays open. Other clients miss output that they do
-    /// not read in time.
+    /// The client owns the container, as with a foreground `docker run`:
+    ///
+    /// * The container's output waits until this client has read it. Other clients miss output that they do
+    ///   not read in time.
+    /// * The container's input ends when this client drops the streams without detaching. A terminal stays
+    ///   open.
     pub owner: bool,
     /// The container's input stays open for other clients when the input of this owner ends.
     pub shares_input: bool,

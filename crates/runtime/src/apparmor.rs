@@ -41,7 +41,7 @@ pub fn read_profile(process: &str) -> Option<String> {
     Some(remove_mode(label.trim_end()).to_owned())
 }
 
-/// Returns whether processes can get a profile.
+/// Returns whether a profile is loaded into the kernel. `unconfined` is always available.
 #[must_use]
 pub fn is_loaded(profile: &str) -> bool {
     profile == APPARMOR_UNCONFINED
@@ -49,11 +49,13 @@ pub fn is_loaded(profile: &str) -> bool {
             .is_ok_and(|list| list.lines().any(|line| remove_mode(line) == profile))
 }
 
+/// Turns `NAME (enforce)` into `NAME`.
 fn remove_mode(label: &str) -> &str {
     label.rsplit_once(" (").map_or(label, |(name, _)| name)
 }
 
-/// Loads the default profile, or replaces it by the text of this version. Running containers keep it.
+/// Loads the default profile, or replaces a loaded one with the text of this version. Running containers
+/// remain confined by it.
 pub(crate) fn load_default() -> io::Result<()> {
     let missing = || io::Error::other(format!("{PARSER} is missing: install the package apparmor"));
     let mut parser = Command::new(find_program(PARSER).ok_or_else(missing)?)
@@ -62,6 +64,7 @@ pub(crate) fn load_default() -> io::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
+    // A write error is returned last, because the parser's own message explains a failure better.
     let written = parser.stdin.take().map_or(Ok(()), |mut input| input.write_all(DEFAULT_PROFILE.as_bytes()));
     let output = parser.wait_with_output()?;
     if !output.status.success() {
@@ -71,8 +74,8 @@ pub(crate) fn load_default() -> io::Result<()> {
     written
 }
 
-/// Makes sure that a process can get a profile. Tools such as `aa-remove-unknown` unload the default profile,
-/// because it has no file.
+/// Fails unless a profile is loaded. The default profile is loaded again if necessary: it has no file, so
+/// tools such as `aa-remove-unknown` unload it.
 pub(crate) fn ensure_loaded(profile: &str) -> Result<(), String> {
     if is_loaded(profile) {
         return Ok(());

@@ -11,16 +11,17 @@ use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 /// tmpfs.
 #[async_trait]
 pub trait Checkpoints: Send + Sync {
-    /// Checks that this node can save and restore containers of the runtime with this name. With
-    /// `other_node`, also checks that it can run the programs of the node that is described there.
+    /// Checks that this node can save and restore containers of the runtime with this name. `other_node` is a
+    /// directory that [`Self::describe_node`] has written on another node. With it, the call also checks that
+    /// processes from that node can be restored here.
     async fn check_support(
         &self,
         runtime: Option<&str>,
         other_node: Option<&Path>,
     ) -> Result<(), RuntimeError>;
 
-    /// Writes to a directory what programs of this node may need: the features of its processor, and its kind
-    /// of cgroups.
+    /// Writes the properties of this node on which saved processes depend into a directory: the CPU's
+    /// features, the cgroup version, and the use of AppArmor.
     async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError>;
 
     /// Saves a paused container in an empty directory. It stays paused, and cannot be resumed meanwhile.
@@ -30,7 +31,7 @@ pub trait Checkpoints: Send + Sync {
     /// behind.
     async fn restore(&self, request: CreateRequest, restore: Restore) -> Result<Started, CreateError>;
 
-    /// Lets the processes run that were restored for a move. Succeeds if they run already.
+    /// Resumes the processes that were restored for a move between nodes. Succeeds if they run already.
     async fn release(&self, id: &str) -> Result<(), RuntimeError>;
 }
 
@@ -48,7 +49,7 @@ pub enum Connections {
 pub struct Restore {
     /// Directory of the checkpoint.
     pub directory: PathBuf,
-    /// For a move: the start time on the old node. The connections are kept, and the processes stand still
-    /// until [`Checkpoints::release`].
+    /// Set if the container moves from another node, with its start time there. Its TCP connections are then
+    /// kept, and its processes remain stopped until [`Checkpoints::release`].
     pub moved: Option<SystemTime>,
 }

@@ -361,6 +361,7 @@ impl ContainerRuntime for Shims {
         if let Some(started) = self.inner.read_start(id)? {
             // No request is sent: a shim that hangs does not reply, although its container runs.
             let dir = self.inner.dir(id)?;
+            // The shim's socket shows whether the shim still exists.
             let is_open = shim_socket::is_open(&dir)
                 .await
                 .map_err(|e| io_error("cannot connect to the shim in", &dir, e))?;
@@ -370,7 +371,8 @@ impl ContainerRuntime for Shims {
                 self.status_without_shim(id).await
             };
         }
-        // The container is being created.
+        // Neither a start nor an exit is recorded, so the container is being created, or its creation has
+        // failed.
         match self.send_request(id, Request::State).await? {
             Some(Reply::Running(record)) => Ok(Status::Running(record.into())),
             Some(Reply::Exited(record)) => Ok(Status::Exited(record.into())),
@@ -385,8 +387,8 @@ impl ContainerRuntime for Shims {
                 if !self.has_no_processes(id).await? {
                     return Err(hung);
                 }
-                // The shim may still be writing the rest of the output. If it does not finish, the exit is
-                // never recorded.
+                // The container has exited, and the shim may only be busy writing the rest of its output. If
+                // the shim does not finish, it is killed, because the exit would otherwise never be recorded.
                 if tokio::time::timeout(SHIM_EXIT_TIMEOUT, self.wait_for_exit(id)).await.is_err() {
                     self.kill_hung(id).await?;
                 }

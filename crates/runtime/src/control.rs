@@ -25,7 +25,7 @@ impl AgentMessage {
     /// Encodes the message as a single byte, so that it cannot be read in part.
     pub(crate) fn to_byte(self) -> u8 {
         match self {
-            // An invalid signal is sent as 0, which the receiver ignores.
+            // A number that does not fit into a byte is sent as 0, which the receiver ignores.
             AgentMessage::Signal(signal) => u8::try_from(signal).unwrap_or(0),
             AgentMessage::Detach => u8::MAX,
         }

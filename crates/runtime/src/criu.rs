@@ -26,7 +26,7 @@ use crate::client::SHIM_PATH;
 /// the pipes of their new shim instead.
 pub(crate) const PIPES: &str = "pipes.json";
 
-/// Run of CRIU with a checkpoint.
+/// One invocation of CRIU, and the path of its log file.
 pub(crate) struct Criu {
     pub(crate) command: Command,
     log: PathBuf,
@@ -37,7 +37,8 @@ impl Criu {
         let mut command = Command::new(program);
         let log = directory.join(format!("{}.log", action.join("-")));
         command.args(action).arg("--images-dir").arg(directory).arg("--log-file").arg(&log);
-        // Programs choose their instructions when they start, so the next processor must have them all.
+        // `--cpu-cap=ins` checks that the restoring CPU has all instructions of the saving CPU, because
+        // programs choose their instructions when they start.
         command.args(["-v2", "--cpu-cap=ins"]);
         command
             .env_clear()
@@ -92,7 +93,8 @@ impl Criu {
     /// Runs CRIU. It is never killed, because that could leave the container's processes with CRIU's code in
     /// them.
     pub(crate) fn run(mut self) -> Result<()> {
-        // CRIU would follow a link with this name. Usually, there is no such file.
+        // An existing log file is removed, because CRIU would write through a symbolic link with this name.
+        // The error for a missing file is ignored.
         let _ = fs::remove_file(&self.log);
         let status = self.command.status().context("cannot run CRIU")?;
         if status.success() {
@@ -120,8 +122,8 @@ pub(crate) fn list_node_mounts(spec: &Spec, cgroup: Option<&Path>) -> Vec<(PathB
     mounts.collect()
 }
 
-/// Returns the name of a mount in a checkpoint. It has none of the characters that separate the parts of
-/// CRIU's options.
+/// Returns the key of a mount in a checkpoint, such as `_2fdata` for `/data`. The encoding avoids the
+/// characters that separate the parts of CRIU's options.
 fn to_key(destination: &Path) -> String {
     let bytes = destination.as_os_str().as_bytes().iter();
     bytes
@@ -131,7 +133,8 @@ fn to_key(destination: &Path) -> String {
         .collect()
 }
 
-/// Returns the first error of a log. The later ones only say which steps it has ended.
+/// Returns the first error in CRIU's log, with advice for known causes. Later errors are only its
+/// consequences. An error's line has the form `... Error (FILE:LINE): MESSAGE`.
 fn find_cause(log: &str) -> Option<String> {
     let errors =
         log.lines().filter_map(|line| Some(line.split_once("Error (")?.1.split_once("): ")?.1.trim()));
@@ -141,7 +144,7 @@ fn find_cause(log: &str) -> Option<String> {
         // Since Linux 6.16, only Unix sockets have the option SO_PASSCRED.
         ("Can't get 1:16 opt", "; on this kernel, sockets need CRIU 4.2"),
         ("Can't get rlimit", "; for programs of other users than root, the agent needs CAP_SYS_RESOURCE"),
-        // The kernel passes all descriptors to CRIU but these.
+        // The kernel refuses to pass io_uring descriptors to CRIU.
         ("send_fds failed (-22)", "; a program uses io_uring"),
     ];
     let advice = advice.into_iter().find(|(sign, _)| cause.contains(sign)).map_or("", |(_, advice)| advice);

@@ -265,16 +265,17 @@ fn has_swap_accounting(mounts: &[CgroupMount], own_cgroup: &str) -> bool {
     })
 }
 
-/// Returns `true` if swap can be limited with cgroup v2. Without a group that shows it, swap accounting is
-/// assumed, which is the kernel's default. `own_cgroup` is the content of `/proc/self/cgroup`.
+/// Returns `true` if swap can be limited with cgroup v2. If no cgroup with memory files can be found to test,
+/// it assumes so, because that is the kernel's default. `own_cgroup` is the content of `/proc/self/cgroup`.
 fn has_v2_swap_accounting(root: &Path, own_cgroup: &str) -> bool {
     let group = find_v2_group(root, own_cgroup, "memory.max");
     group.is_none_or(|group| group.join("memory.swap.max").exists())
 }
 
-/// Returns a cgroup that has the limit files of a cgroup controller; `file` is such a file. The root group
-/// has no limits, and other groups have them only if their parent enables the controller. `own_cgroup` is the
-/// content of `/proc/self/cgroup`.
+/// Returns a cgroup that contains `file`, a limit file of some controller, so that the caller can test for
+/// related files. The root group has no limit files, and other groups have them only if their parent enables
+/// the controller. So it tries this process's own cgroup (`own_cgroup` is the content of
+/// `/proc/self/cgroup`), and then the children of the root.
 fn find_v2_group(root: &Path, own_cgroup: &str, file: &str) -> Option<PathBuf> {
     let own_cgroup =
         own_cgroup.lines().find_map(|line| line.strip_prefix("0::/")).map(|path| root.join(path));

@@ -6,6 +6,9 @@
 //!   SOCKET is the number of the inherited file descriptor
 //! - `allow-links ROOTFS`: lets the mounts of a new container follow symbolic links
 //! - `seccomp`: compiles a seccomp filter from stdin to stdout
+//!
+//! BUNDLE is the container's directory with its OCI spec, and PROCESS is a file that describes an OCI
+//! process.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,8 +19,8 @@ use wharf_runtime::shim;
 const CANNOT_RUN: u8 = 126;
 
 fn main() -> ExitCode {
-    // The agent starts the program through a descriptor, whose number would be its name in `top`. Nothing
-    // depends on the name.
+    // The agent executes the program as `/proc/self/fd/N`, so `top` would show the number N as its name. A
+    // failure is ignored, because nothing depends on the name.
     let _ = nix::sys::prctl::set_name(c"wharf-shim");
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();

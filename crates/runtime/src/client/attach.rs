@@ -32,12 +32,12 @@ pub(crate) async fn attach(shims: &Shims, id: &str, options: AttachOptions) -> R
     let dir = shims.inner.dir(id)?;
     let attach_error = |e| io_error("cannot attach to the container in", &dir, e);
     let pipes = Pipes::create(options.input).map_err(attach_error)?;
-    // Requested before the client is attached. Otherwise the container could be deleted before its exit code
-    // is read.
+    // The exit status is requested on a separate connection before the client is attached. Otherwise, the
+    // container could be deleted before its exit code is read.
     let exit_reply = shim_socket::request_exit(&dir).await.map_err(attach_error)?;
-    let (Some(exit_reply), Some(socket)) =
-        (exit_reply, shim_socket::connect(&dir).await.map_err(attach_error)?)
-    else {
+    let socket = shim_socket::connect(&dir).await.map_err(attach_error)?;
+    // Each is `None` if the shim has exited.
+    let (Some(exit_reply), Some(socket)) = (exit_reply, socket) else {
         return Err(RuntimeError::NotRunning(id.to_owned()));
     };
     // With `owner`, the container's output waits until this client has read it. `shares_input` keeps the
@@ -77,9 +77,10 @@ pub(crate) async fn attach(shims: &Shims, id: &str, options: AttachOptions) -> R
 
 /// Pipes between the agent and the shim.
 struct Pipes {
+    /// Ends from which the agent reads stdout and stderr.
     outputs: [pipe::Receiver; 2],
     input: Option<Input>,
-    /// Ends that are sent to the shim.
+    /// Ends that are sent to the shim: stdout, stderr, and optionally stdin.
     shim_ends: Vec<OwnedFd>,
 }
 
@@ -148,6 +149,8 @@ impl Process for AttachedContainer {
             Ok(Some(Reply::Exited(record))) => Some(Exit::from(record).code),
             _ => None,
         };
+        // If the shim has ended without sending the exit code, `Shims::wait` finds the result in the
+        // container's files.
         let Some(code) = *self.exit_code.get_or_init(read_exit_code).await else {
             return Ok(self.shims.wait(&self.id).await?.code);
         };

@@ -34,20 +34,21 @@ pub(crate) struct ShimSettings {
     pub(crate) limit_files: Vec<(PathBuf, String)>,
 }
 
-/// Changes a spec for libcontainer and returns the settings that the shim applies instead.
+/// Changes a spec for libcontainer and returns the settings that the shim applies instead. Each change works
+/// around a weakness of libcontainer:
 ///
-/// - The system call filter is removed. It is compiled once instead of for every container, and exec uses it
-///   too. Without `no_new_privileges` it must be loaded before capabilities are dropped, so the capabilities
-///   are removed too.
-/// - On cgroup v1, libcontainer would mount the container's cgroups writable, and the container could raise
-///   its limits.
-/// - On cgroup v2, libcontainer as built here cannot restrict devices, because that needs libbpf.
-/// - On cgroup v1, libcontainer sets no limits without a devices controller.
-/// - libcontainer enters a new user namespace before all other namespaces. It may then no longer enter a
-///   network namespace that belongs to the host's user namespace.
-/// - libcontainer ignores some limits and the propagation of mounts.
-/// - libcontainer sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for
-///   `/sys`.
+/// - It would compile the seccomp filter for every container. So the filter is removed, compiled once, and
+///   also used for exec. Without `no_new_privileges`, the filter must be loaded before capabilities are
+///   dropped, so the shim then sets the capabilities, too.
+/// - On cgroup v1, it would mount the container's cgroups writable, and the container could raise its limits.
+///   So they are replaced by bind mounts.
+/// - On cgroup v1, it sets no limits without a devices controller. Then the shim sets all limits.
+/// - On cgroup v2, it cannot restrict devices, because this build lacks libbpf. So the shim does.
+/// - It enters a new user namespace before all other namespaces, and then may no longer enter a network
+///   namespace of the host. So the shim enters that first.
+/// - It ignores some limits and the propagation of mounts. So the shim sets these.
+/// - It sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for `/sys`.
+///   So the shim sets the network's parameters.
 pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettings, CreateError> {
     let mut settings = ShimSettings::default();
     let mut linux = spec.linux().clone().unwrap_or_default();
@@ -55,8 +56,8 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     let resources = linux.resources().clone().unwrap_or_default();
     match host.cgroup_mode {
         CgroupMode::V2 => {
-            // Without the host's root privileges, a container cannot create or open a device that the agent's
-            // user cannot open.
+            // An agent in a user namespace needs no device rules. Its containers cannot create or open any
+            // device that the agent's user cannot open.
             let hierarchy = host.cgroup_mounts.iter().find(|m| m.v2 && host.user_namespace.is_none());
             if let Some(hierarchy) = hierarchy
                 && let Some(rules) = convert_device_rules(&resources)
@@ -75,7 +76,8 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
                 super::limits::list_all_limits(&resources, host, &cgroup_path)
             };
         }
-        // On hosts without cgroups, the conversion to the OCI spec leaves no limit that would be lost here.
+        // An agent in a user namespace can run without cgroups. The conversion to the OCI spec then leaves no
+        // limit that would be lost here.
         CgroupMode::None if host.user_namespace.is_some() => {
             linux.set_resources(None);
         }
@@ -119,8 +121,9 @@ fn take_existing_network(linux: &mut Linux) -> Option<PathBuf> {
     path
 }
 
-/// Removes and returns the parameters of the container's own network namespace. With a user namespace they
-/// stay, because their values can contain ids of this namespace.
+/// Removes and returns the `net.*` kernel parameters of a container with a network namespace. If the
+/// container also has a user namespace, they stay in the spec, because their values can contain ids of that
+/// user namespace.
 fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
     let has_namespace = |kind| linux.namespaces().iter().flatten().any(|namespace| namespace.typ() == kind);
     if !has_namespace(LinuxNamespaceType::Network) || has_namespace(LinuxNamespaceType::User) {
@@ -138,11 +141,12 @@ fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
 /// and libcontainer would follow the link, even to the root directory. So the parent mounts get
 /// `nosymfollow`, and a hook (`wharf-shim allow-links`) removes the flag after all mounts are made.
 pub(crate) fn pin_nested_targets(spec: &mut Spec, nested: NestedTargets, rootfs: &Path, host: &HostFacts) {
-    // The first version in which `mount_setattr` knows this flag.
+    // The hook removes the flag with `mount_setattr`, which supports it since Linux 5.14.
     if nested.targets.is_empty() || host.kernel < (5, 14) {
         return;
     }
     let mounts = spec.mounts_mut().get_or_insert_default();
+    // The indexes refer to the spec's mounts.
     for (index, target) in nested.targets {
         mounts[index].set_destination(target);
     }
@@ -151,16 +155,16 @@ pub(crate) fn pin_nested_targets(spec: &mut Spec, nested: NestedTargets, rootfs:
     }
     let mut hook = Hook::default();
     let args = ["wharf-shim", "allow-links", &rootfs.to_string_lossy()].map(str::to_owned);
-    // The hook is a child of a process that the shim has forked.
+    // The hook is started by a fork of the shim, so `/proc/self/exe` is `wharf-shim`.
     hook.set_path("/proc/self/exe".into()).set_args(Some(args.into()));
     spec.hooks_mut().get_or_insert_default().create_container_mut().get_or_insert_default().insert(0, hook);
 }
 
 /// Returns the mount points whose propagation the shim sets, with their options.
 ///
-/// libcontainer leaves each bind mount a slave of the node's mount, if that is shared as with systemd. CRIU
-/// cannot restore such a mount unless its source is a mount point. So all mounts become private, unless one
-/// of them asks for something else.
+/// If the node's mounts are shared, as with systemd, libcontainer leaves each bind mount a slave of them.
+/// CRIU cannot restore such a mount unless its source is a mount point. So the whole tree is made private,
+/// unless some mount asks for another propagation.
 fn list_propagations(spec: &Spec) -> Vec<(PathBuf, String)> {
     let listed: Vec<_> = spec.mounts().iter().flatten().filter_map(find_propagation).collect();
     if listed.iter().all(|(_, option)| option == "rprivate") {

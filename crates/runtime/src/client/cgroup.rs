@@ -1,4 +1,5 @@
-//! Reads and removes the cgroups of containers: their statistics and their processes.
+//! Works with the cgroups of containers, on cgroup v1 and v2: reads their statistics, lists their processes,
+//! creates their parents, and removes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -39,56 +40,77 @@ struct CgroupFile {
     text: String,
 }
 
+/// Reads the files of one cgroup, whose names depend on the cgroup version.
+struct CgroupReader<'a> {
+    host: &'a HostFacts,
+    cgroup_path: &'a Path,
+}
+
+impl CgroupReader<'_> {
+    /// Reads a controller's file, which has the name `v1` or `v2`. An empty name means that the version has
+    /// no such file. Returns `None` if the controller or the file is missing.
+    fn read_file(&self, controller: &str, v1: &str, v2: &str) -> Option<CgroupFile> {
+        let mount = self.host.controller_mount(controller)?;
+        let path = cgroup_dir(mount, self.cgroup_path).join(if mount.v2 { v2 } else { v1 });
+        Some(CgroupFile { is_v2: mount.v2, text: fs::read_to_string(path).ok()? })
+    }
+
+    fn read_number(&self, controller: &str, v1: &str, v2: &str) -> Option<u64> {
+        self.read_file(controller, v1, v2)?.text.trim().parse().ok()
+    }
+
+    fn read_cpu_nanos(&self) -> u64 {
+        // Cgroup v2 has no controller `cpuacct`. There, `cpu` counts the time.
+        let usage = self
+            .read_file("cpuacct", "cpuacct.usage", "cpu.stat")
+            .or_else(|| self.read_file("cpu", "cpuacct.usage", "cpu.stat"));
+        match usage {
+            Some(file) if file.is_v2 => read_field(&file.text, "usage_usec").unwrap_or(0) * 1000,
+            Some(file) => file.text.trim().parse().unwrap_or(0),
+            None => 0,
+        }
+    }
+
+    fn read_cpu_details(&self) -> Option<CpuDetails> {
+        let cpu_stat = self.read_file("cpu", "cpu.stat", "cpu.stat").unwrap_or_default();
+        let v1_times = self.read_file("cpuacct", "cpuacct.stat", "");
+        if cpu_stat.is_v2 {
+            Some(parse_cpu_details_v2(&cpu_stat.text))
+        } else {
+            v1_times.map(|times| parse_cpu_details_v1(&times.text, &cpu_stat.text))
+        }
+    }
+}
+
 /// Returns the resource usage of a cgroup. A value is 0 if its cgroup controller is not available.
 pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
-    // Reads a controller's file, which has the name `v1` or `v2`, depending on the hierarchy.
-    let read_file = |controller: &str, v1: &str, v2: &str| {
-        let mount = host.controller_mount(controller)?;
-        let text =
-            fs::read_to_string(cgroup_dir(mount, cgroup_path).join(if mount.v2 { v2 } else { v1 })).ok()?;
-        Some(CgroupFile { is_v2: mount.v2, text })
-    };
-    let read_number = |controller, v1, v2| {
-        read_file(controller, v1, v2).and_then(|file| file.text.trim().parse::<u64>().ok())
-    };
-    // With cgroup v2 there is no controller `cpuacct`: `cpu` counts the time.
-    let cpu_usage = read_file("cpuacct", "cpuacct.usage", "cpu.stat")
-        .or_else(|| read_file("cpu", "cpuacct.usage", "cpu.stat"));
-    let cpu_nanos = match cpu_usage {
-        Some(file) if file.is_v2 => read_field(&file.text, "usage_usec").unwrap_or(0) * 1000,
-        Some(file) => file.text.trim().parse().unwrap_or(0),
-        None => 0,
-    };
-    let cpu_stat = read_file("cpu", "cpu.stat", "cpu.stat").unwrap_or_default();
-    let v1_cpu_times = read_file("cpuacct", "cpuacct.stat", "");
-    let cpu_details = if cpu_stat.is_v2 {
-        Some(parse_cpu_details_v2(&cpu_stat.text))
-    } else {
-        v1_cpu_times.map(|times| parse_cpu_details_v1(&times.text, &cpu_stat.text))
-    };
-    let used = read_number("memory", "memory.usage_in_bytes", "memory.current").unwrap_or(0);
+    let reader = CgroupReader { host, cgroup_path };
+    let cpu_nanos = reader.read_cpu_nanos();
+    let cpu_details = reader.read_cpu_details();
+    let used = reader.read_number("memory", "memory.usage_in_bytes", "memory.current").unwrap_or(0);
     let CgroupFile { is_v2, text: details } =
-        read_file("memory", "memory.stat", "memory.stat").unwrap_or_default();
+        reader.read_file("memory", "memory.stat", "memory.stat").unwrap_or_default();
     let read_detail = |v1, v2| read_field(&details, if is_v2 { v2 } else { v1 }).unwrap_or(0);
     let reclaimable = read_detail("total_inactive_file", "inactive_file");
     // The controller `blkio` of cgroup v1 is called `io` in cgroup v2.
-    let (bytes_read, bytes_written) =
-        read_file("blkio", "blkio.throttle.io_service_bytes_recursive", "io.stat")
-            .or_else(|| read_file("io", "", "io.stat"))
-            .map_or((0, 0), |file| sum_block_io(&file.text));
+    let (bytes_read, bytes_written) = reader
+        .read_file("blkio", "blkio.throttle.io_service_bytes_recursive", "io.stat")
+        .or_else(|| reader.read_file("io", "", "io.stat"))
+        .map_or((0, 0), |file| sum_block_io(&file.text));
     Stats {
         cpu_nanos,
         cpu_details,
         memory: used.saturating_sub(reclaimable),
-        memory_limit: read_number("memory", "memory.limit_in_bytes", "memory.max")
+        memory_limit: reader
+            .read_number("memory", "memory.limit_in_bytes", "memory.max")
             .filter(|l| *l < UNLIMITED_MEMORY),
         reclaimable_memory: reclaimable,
         anonymous_memory: read_detail("total_rss", "anon"),
         page_cache: read_detail("total_cache", "file"),
         active_page_cache: read_detail("total_active_file", "active_file"),
-        pids: read_number("pids", "pids.current", "pids.current").unwrap_or(0),
+        pids: reader.read_number("pids", "pids.current", "pids.current").unwrap_or(0),
         // A missing limit reads as `max`, which is not a number.
-        pids_limit: read_number("pids", "pids.max", "pids.max"),
+        pids_limit: reader.read_number("pids", "pids.max", "pids.max"),
         bytes_read,
         bytes_written,
         ..Stats::default()
@@ -107,8 +129,8 @@ fn parse_cpu_details_v2(text: &str) -> CpuDetails {
     }
 }
 
-/// Parses the files of cgroup v1: `cpuacct.stat` has `times` in clock ticks, and `cpu.stat` has the effects
-/// of `limits`.
+/// Parses the files of cgroup v1. `times` is the content of `cpuacct.stat`, in clock ticks. `limits` is the
+/// content of `cpu.stat`, which describes the throttling.
 fn parse_cpu_details_v1(times: &str, limits: &str) -> CpuDetails {
     let nanos = |name| {
         let time = read_field(times, name).and_then(ticks_to_time).unwrap_or_default();
@@ -187,6 +209,7 @@ pub(crate) fn warm_up_cgroup_moves(host: &HostFacts) -> io::Result<()> {
 /// `/proc/self/cgroup`.
 fn find_own_procs_file(host: &HostFacts, own_cgroup: &str) -> Option<PathBuf> {
     own_cgroup.lines().find_map(|line| {
+        // A line is `ID:CONTROLLERS:PATH`. For cgroup v2, the list of controllers is empty.
         let mut fields = line.splitn(3, ':').skip(1);
         let controllers = fields.next()?;
         let path = fields.next()?;

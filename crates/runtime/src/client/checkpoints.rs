@@ -23,7 +23,7 @@ use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 use crate::checkpoint::{Checkpoints, Connections, Restore};
 use crate::criu::{self, Criu, PIPES};
 use crate::host::{CgroupMode, find_program};
-use crate::layout::{self, CHECKPOINT_LOCK, CONFIG, RestoreConfig, to_nanos};
+use crate::layout::{self, CHECKPOINT_LOCK, CONFIG, RestoreConfig, ShimConfig, StartedRecord, to_nanos};
 use crate::runtimes::{EMBEDDED, Runtime};
 use crate::spec::openat2_with_retry;
 
@@ -74,7 +74,8 @@ impl Checkpoints for Shims {
     async fn release(&self, id: &str) -> Result<(), RuntimeError> {
         let config = self.inner.shim_config(id)?;
         let pids = self.run_blocking(move |inner| processes::list(&inner.config.host, &config)).await;
-        // Children come first, so that their parents do not see them stopped.
+        // Children should continue first, so that their parents do not see them stopped. They usually have
+        // the higher pids.
         for pid in pids.into_iter().rev() {
             // This fails if the process has just exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
@@ -110,7 +111,6 @@ impl Inner {
     fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
         let config = self.shim_config(id)?;
         let bundle = self.dir(id)?;
-        let host = &self.config.host;
         let refuse = |reason: &str| Err(RuntimeError::Runtime(reason.to_owned()));
         let started = self.read_start(id)?.ok_or_else(|| RuntimeError::NotRunning(id.to_owned()))?;
         if config.runtime.is_some() || config.has_user_namespace {
@@ -122,38 +122,47 @@ impl Inner {
             return refuse("an earlier version has started the container: restart it once");
         }
         let program = self.find_criu(Some(EMBEDDED)).map_err(to_runtime_error)?;
-        let prepare = || -> io::Result<Criu> {
-            let lock = File::create(bundle.join(CHECKPOINT_LOCK))?;
-            lock.lock()?;
-            let freezer = match freezer::find_directory(host, &config.cgroup_path) {
-                Some(directory) if freezer::is_frozen(host, &config.cgroup_path) => directory,
-                _ => return Err(io::Error::other("it is not paused")),
-            };
-            layout::write_private_file(&directory.join(PIPES), &serde_json::to_vec(&started.pipes)?)?;
-            let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
-            let mut criu = Criu::new(&program, &["dump"], directory);
-            criu.set_container(&spec, started.pid, connections)?;
-            for (destination, _) in self.list_node_mounts(&spec, &config.cgroup_path) {
-                criu.omit_mount(&destination, &resolve_in_container(started.pid, &destination)?);
-            }
-            // `--leave-running` leaves the processes in their previous state, which is frozen.
-            criu.command
-                .args(["--tree", &started.pid.to_string(), "--leave-running", "--freeze-cgroup"])
-                .arg(freezer);
-            // Clients whose connections were not accepted yet try again.
-            criu.command.args([
-                "--network-lock",
-                "skip",
-                "--skip-in-flight",
-                "--ghost-limit",
-                MAX_DELETED_FILE,
-            ]);
-            // CRIU keeps the lock for as long as it runs, even if the agent exits.
-            criu.command.stdin(lock);
-            Ok(criu)
-        };
-        let criu = prepare().map_err(|error| io_error("cannot save the container in", directory, error))?;
+        let criu = self
+            .prepare_dump(&program, &bundle, &config, &started, directory, connections)
+            .map_err(|error| io_error("cannot save the container in", directory, error))?;
         criu.run().map_err(to_runtime_error)
+    }
+
+    /// Takes the checkpoint lock in the container's directory `bundle`, checks that the container is paused,
+    /// and returns the command `criu dump` that saves it into `directory`.
+    fn prepare_dump(
+        &self,
+        program: &Path,
+        bundle: &Path,
+        config: &ShimConfig,
+        started: &StartedRecord,
+        directory: &Path,
+        connections: Connections,
+    ) -> io::Result<Criu> {
+        let host = &self.config.host;
+        let lock = File::create(bundle.join(CHECKPOINT_LOCK))?;
+        lock.lock()?;
+        let freezer = match freezer::find_directory(host, &config.cgroup_path) {
+            Some(cgroup) if freezer::is_frozen(host, &config.cgroup_path) => cgroup,
+            _ => return Err(io::Error::other("it is not paused")),
+        };
+        layout::write_private_file(&directory.join(PIPES), &serde_json::to_vec(&started.pipes)?)?;
+        let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
+        let mut criu = Criu::new(program, &["dump"], directory);
+        criu.set_container(&spec, started.pid, connections)?;
+        for (destination, _) in self.list_node_mounts(&spec, &config.cgroup_path) {
+            criu.omit_mount(&destination, &resolve_in_container(started.pid, &destination)?);
+        }
+        // `--leave-running` leaves the processes in their previous state, which is frozen.
+        criu.command
+            .args(["--tree", &started.pid.to_string(), "--leave-running", "--freeze-cgroup"])
+            .arg(freezer);
+        // CRIU need not block packets, because the caller does that if connections are kept. Connections that
+        // the container has not accepted yet ("in flight") are dropped, and their clients try again.
+        criu.command.args(["--network-lock", "skip", "--skip-in-flight", "--ghost-limit", MAX_DELETED_FILE]);
+        // As CRIU's stdin, the lock is held for as long as CRIU runs, even if the agent exits.
+        criu.command.stdin(lock);
+        Ok(criu)
     }
 
     fn check_other_node(&self, program: &Path, directory: &Path) -> Result<(), RuntimeError> {
@@ -190,6 +199,8 @@ impl Inner {
         })
     }
 
+    /// Returns the destination and the source of each mount whose content belongs to the node, and so is not
+    /// saved: bind mounts, and the mount of the container's cgroup.
     fn list_node_mounts(&self, spec: &Spec, cgroup_path: &Path) -> Vec<(PathBuf, PathBuf)> {
         let unified = self.config.host.cgroup_mounts.iter().find(|hierarchy| hierarchy.v2);
         criu::list_node_mounts(

@@ -1,6 +1,9 @@
-//! Kills the child processes of a health check that takes too long, while its command can still reap them. If
-//! the command exits first, the container's first process inherits them and may take a killed child for a
-//! crash of its own: PostgreSQL then restarts and drops all connections.
+//! Kills the child processes of a health check that has timed out, before the health check's own process is
+//! killed.
+//!
+//! That process can then still reap them. If it exited first, the container's first process would inherit
+//! them, and could take a killed child for a crash of its own. PostgreSQL, for example, then restarts and
+//! drops all connections.
 
 use std::time::{Duration, Instant};
 

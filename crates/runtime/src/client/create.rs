@@ -63,6 +63,8 @@ impl Inner {
         {
             apparmor::ensure_loaded(profile).map_err(CreateError::Runtime)?;
         }
+        // `nested` are the mounts whose targets lie inside other mounts. They need protection against
+        // symbolic links.
         let nested = check_mount_targets(&spec.rootfs, oci.mounts().as_deref().unwrap_or_default())?;
         // The embedded runtime, libcontainer, ignores some settings or misapplies them. The shim applies
         // these instead.
@@ -74,13 +76,16 @@ impl Inner {
             Runtime::Program(_) => ShimSettings::default(),
         };
         let filter = settings.filter.as_ref().map(|f| self.compile_filter(f)).transpose()?;
-        // The working directory belongs to the container's root.
+        // A missing working directory is created with the container's root user as its owner. With a user
+        // namespace, that is the first id of the namespace's range.
         make_dir_in_root(&spec.rootfs, &spec.cwd, spec.users.map_or(0, |users| users.first))?;
 
         let mut config = self.build_shim_config(&spec, request, runtime, settings);
         config.restore =
             restore.map(|restore| self.plan_restore(restore, &oci, &config.cgroup_path)).transpose()?;
         let dir = self.config.run_dir.join(&spec.id);
+        // libcontainer starts faster in a mount namespace that contains only the paths that it needs, instead
+        // of all mounts of the node.
         if *runtime == Runtime::Embedded
             && let Some(namespace) = &self.empty_namespace
         {
@@ -102,7 +107,8 @@ impl Inner {
         let timeout = if config.restore.is_some() { RESTORE_TIMEOUT } else { CREATE_TIMEOUT };
         let result = self.start_shim(dir, listener, timeout);
         if result.is_err() {
-            // The next call of `list` or `delete` finds and removes the rest.
+            // If the removal fails, `list` still reports the container, so that a later `delete` removes the
+            // rest.
             if let Err(error) = self.remove(id) {
                 tracing::warn!(id, %error, "could not clean up after a container that was not created");
             }
@@ -228,7 +234,7 @@ impl Inner {
             // The shim itself may hang, and `wait` would then never return.
             let _ = child.kill();
         }
-        // The started process exits after it has forked the shim.
+        // The child forks the actual shim and then exits, so this wait is short.
         child.wait().map_err(create_error("cannot wait for the shim".to_owned()))?;
         let line = read.map_err(create_error("cannot read the shim's reply".to_owned()))?;
         match serde_json::from_slice(&line) {

@@ -1,4 +1,5 @@
-//! Starts a command in a running container under a shim of its own, which keeps its log and its exit status.
+//! Starts a command in a running container under its own shim, which keeps the command's log and exit status.
+//! The command gets its own id and directory, so all other calls can treat it like a container.
 
 use super::Inner;
 use super::exec::build_process;
@@ -23,8 +24,8 @@ impl Inner {
             id: request.id.clone(),
             oci_root: container.oci_root,
             log: LogConfig { dir: self.log_dir(&request.id), options: request.log.clone() },
-            // This cgroup never exists. The command is in the cgroup of its container, whose processes must
-            // outlive it.
+            // The command runs in its container's cgroup. But deleting the command kills all processes in
+            // `cgroup_path`, and the container must survive that. So this is a cgroup that never exists.
             cgroup_path: container.cgroup_path.with_file_name(&request.id),
             command_in: Some(container_dir),
             ..ShimConfig::default()

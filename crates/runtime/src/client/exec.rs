@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 
 use libcontainer::oci_spec::runtime::{Process, Spec, User as OciUser};
 use nix::fcntl::OFlag;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, pipe2};
+use nix::unistd::pipe2;
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
@@ -54,6 +53,8 @@ pub(crate) async fn exec(
         pipe2(OFlag::O_CLOEXEC).map_err(|e| io_error("cannot create a pipe for", &dir, e.into()))?;
     let mut child = spawn_exec(inner, &dir, &files, writer)?;
     let mut output = Output { pipe: create_pipe_receiver(reader, &dir)?, bytes: Vec::new() };
+    // The timeout is divided into short intervals. `ExecTimeout` counts only those in which the command ran
+    // and the agent was not delayed.
     let mut exec_timeout = ExecTimeout::new(timeout);
     let code = loop {
         let interval_start = Instant::now();
@@ -81,8 +82,12 @@ pub(crate) async fn exec(
     Ok(ExecOutput { code, output: output.bytes })
 }
 
-/// Size of a command's terminal; `None` if the size is not known yet.
-pub(super) type TerminalSize = Option<WindowSize>;
+/// Settings of a command's terminal.
+#[derive(Clone, Copy)]
+pub(super) struct TerminalOptions {
+    /// `None` if the size is not known yet.
+    pub(super) size: Option<WindowSize>,
+}
 
 /// Files of one exec, removed when dropped.
 pub(super) struct ExecFiles {
@@ -97,7 +102,7 @@ impl ExecFiles {
     pub(super) fn write(
         dir: &Path,
         command: &ExecSpec,
-        terminal: Option<TerminalSize>,
+        terminal: Option<TerminalOptions>,
         host: &HostFacts,
     ) -> Result<Self, RuntimeError> {
         let process = build_process(dir, command, terminal, host)?;
@@ -124,12 +129,12 @@ impl Drop for ExecFiles {
     }
 }
 
-/// Returns the container's process with another command. `terminal` is `None` for a command without a
-/// terminal.
+/// Returns the OCI process for a command. It is a copy of the container's own process from the spec in `dir`,
+/// with the command's settings applied. `terminal` is `None` for a command without a terminal.
 pub(super) fn build_process(
     dir: &Path,
     command: &ExecSpec,
-    terminal: Option<TerminalSize>,
+    terminal: Option<TerminalOptions>,
     host: &HostFacts,
 ) -> Result<Process, RuntimeError> {
     let path = dir.join(CONFIG);
@@ -150,12 +155,14 @@ pub(super) fn build_process(
     }
     process.set_args(Some(command.args.clone()));
     if process.oom_score_adj().is_none() && host.may_raise_limits() {
-        // The command would inherit the agent's score. Specs of earlier versions of Wharf contain none.
+        // Specs that earlier versions of Wharf have written contain no OOM score. Without one, the command
+        // would inherit the agent's low score.
         process.set_oom_score_adj(Some(0));
     }
+    let terminal_size = terminal.and_then(|terminal| terminal.size);
     process
         .set_terminal(Some(terminal.is_some()))
-        .set_console_size(build_console_size(terminal.flatten().map(|size| (size.rows, size.columns))));
+        .set_console_size(build_console_size(terminal_size.map(|size| (size.rows, size.columns))));
     if let Some(cwd) = &command.cwd {
         process.set_cwd(cwd.clone());
     }
@@ -261,38 +268,40 @@ async fn kill_exec(
     {
         kill_descendants(pid).await;
     }
-    // The descendants of the waiting program are the command and the processes that it has started.
-    if let Some(runtime) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
-        for pid in list_descendants(runtime) {
-            // Fails if the process has just exited.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-        }
+    // `child` is `wharf-shim exec`. Its descendants are the command and the processes that the command has
+    // started.
+    if let Some(shim_pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
+        processes::send_kill(&list_descendants(shim_pid));
     }
-    // The command leads a session of its own, which identifies the processes that it left behind.
+    // Orphans are no longer its descendants. But the command leads its own session, which still identifies
+    // them.
     if let Some(command_pid) = files.command_pid() {
-        let deadline = Instant::now() + KILL_TIMEOUT;
-        // A process that waits for a disk cannot be killed; it exits with the container.
-        while Instant::now() < deadline {
-            let all = processes::list(&inner.config.host, config);
-            let rest: Vec<i32> = all
-                .into_iter()
-                .filter(|pid| read_group_and_session(*pid).is_some_and(|(_, session)| session == command_pid))
-                .collect();
-            if rest.is_empty() {
-                break;
-            }
-            for pid in rest {
-                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        kill_session(&inner.config.host, config, command_pid).await;
     }
     if let Err(error) = child.kill().await {
         tracing::warn!(id = config.id, %error, "cannot kill an exec");
     }
 }
 
-/// Returns `true` if a process has not exited. An exited process stays in `/proc` until its parent reaps it.
+/// Kills the container's processes in a session, and waits for their exit. It gives up after
+/// [`KILL_TIMEOUT`], because a process that waits for a disk cannot be killed. Such a process exits with the
+/// container.
+async fn kill_session(host: &HostFacts, config: &ShimConfig, session_id: i32) {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    while Instant::now() < deadline {
+        let mut remaining = processes::list(host, config);
+        remaining
+            .retain(|pid| read_group_and_session(*pid).is_some_and(|(_, session)| session == session_id));
+        if remaining.is_empty() {
+            return;
+        }
+        processes::send_kill(&remaining);
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Returns `true` if a process has not exited. A zombie is still in `/proc`, but `read_group_and_session`
+/// returns `None` for it.
 pub(super) fn is_running(pid: i32) -> bool {
     read_group_and_session(pid).is_some()
 }

@@ -86,7 +86,7 @@ pub(crate) fn set_frozen(host: &HostFacts, cgroup: &Path, frozen: bool) -> io::R
             return Ok(());
         }
         if Instant::now() > deadline {
-            // Resumes the processes that have been paused already.
+            // A partly paused container is of no use, so the processes that have paused already are resumed.
             freezer.request(false)?;
             return Err(io::Error::new(io::ErrorKind::TimedOut, "some processes did not pause in time"));
         }

@@ -16,13 +16,15 @@ use crate::layout::{Reply, Request};
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Shims {
-    /// Sends a signal to the container's first process. Returns `false` if the shim did not respond and the
-    /// signal was sent directly.
+    /// Sends a signal to the container's first process, through the shim if possible. Returns whether the
+    /// shim can be relied on to report the exit: the result is `false` if the shim hangs and the signal was
+    /// sent directly.
     pub(super) async fn send_signal(&self, id: &str, signal: i32) -> Result<bool, RuntimeError> {
-        let has_replied = match self.send_request(id, Request::Signal { signal }).await {
+        let is_shim_responsive = match self.send_request(id, Request::Signal { signal }).await {
             Ok(Some(Reply::Error { error })) => return Err(RuntimeError::Runtime(error)),
             Ok(Some(_)) => true,
-            // The shim has exited. If its container still runs, this call kills it.
+            // The shim has exited. If its container still runs, `status_without_shim` kills it and records
+            // its exit.
             Ok(None) => {
                 self.status_without_shim(id).await?;
                 return Ok(true);
@@ -39,27 +41,28 @@ impl Shims {
             }
             Err(error) => return Err(error),
         };
+        // A paused container may not act on SIGKILL until it is thawed.
         if signal == libc::SIGKILL {
             let config = self.inner.shim_config(id)?;
             self.run_blocking(move |inner| inner.kill_if_paused(&config)).await?;
         }
-        Ok(has_replied)
+        Ok(is_shim_responsive)
     }
 
     /// Kills a container, and its shim too if that does not report the exit.
     pub(super) async fn kill(&self, id: &str) -> Result<Exit, RuntimeError> {
         // If the first process has a pid namespace of its own, the kernel also kills the container's other
         // processes. Otherwise `wait` kills them.
-        if self.send_signal(id, libc::SIGKILL).await?
-            && let Ok(ended) = tokio::time::timeout(KILL_TIMEOUT, self.wait(id)).await
-        {
+        let is_shim_responsive = self.send_signal(id, libc::SIGKILL).await?;
+        if is_shim_responsive && let Ok(ended) = tokio::time::timeout(KILL_TIMEOUT, self.wait(id)).await {
             return ended;
         }
         exit_from_status(self.kill_hung(id).await?)
     }
 
-    /// Waits up to `grace` for the processes of a stopping container to exit. Then kills the remaining
-    /// processes and the shim, unless the shim was only slow and reports the exit.
+    /// Completes the stop of a container whose shim hangs. It waits up to `grace` for the processes to exit.
+    /// If they do, the shim gets a short time to report the exit, because it may only have been slow.
+    /// Otherwise, the shim and the remaining processes are killed.
     pub(super) async fn stop_hung(&self, id: &str, grace: Duration) -> Result<Exit, RuntimeError> {
         let all_exited = async {
             while !self.has_no_processes(id).await? {

@@ -18,7 +18,7 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 
-use super::exec::{ExecFiles, to_exit_code};
+use super::exec::{ExecFiles, TerminalOptions, to_exit_code};
 use super::terminal::Terminal;
 use super::{Inner, io_error, owned_commands};
 use crate::api::{CommandError, ExecSpec, RuntimeError};
@@ -54,8 +54,8 @@ pub(crate) async fn exec_interactive(
             process,
         });
     };
-    let input = matches!(stdio, Stdio::Terminal { input: true, .. });
-    let input = input.then(|| Box::new(terminal.clone()) as Input);
+    let has_input = matches!(stdio, Stdio::Terminal { input: true, .. });
+    let input = has_input.then(|| Box::new(terminal.clone()) as Input);
     Ok(Streams { input, output: Some(Box::new(terminal)), error: None, has_complete_output: false, process })
 }
 
@@ -147,7 +147,7 @@ async fn start_command(
     }
     let terminal = match stdio {
         Stdio::Pipes { .. } => None,
-        Stdio::Terminal { size, .. } => Some(size),
+        Stdio::Terminal { size, .. } => Some(TerminalOptions { size }),
     };
     let files = ExecFiles::write(dir, command, terminal, &inner.config.host)?;
     let create_sockets = || -> io::Result<(UnixStream, StdStream)> {

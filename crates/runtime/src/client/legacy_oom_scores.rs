@@ -15,6 +15,7 @@ impl Inner {
     /// explicitly.
     pub(crate) fn reset_inherited_oom_scores(&self) {
         let host = &self.config.host;
+        // If the agent has the default score, inheriting it did no harm.
         if host.oom_score_adj == 0 {
             return;
         }
@@ -25,7 +26,8 @@ impl Inner {
             let spec: Option<Spec> =
                 layout::read_json(&self.config.run_dir.join(&id).join(CONFIG)).ok().flatten();
             let process = spec.as_ref().and_then(|spec| spec.process().as_ref());
-            if process.is_none_or(|process: &Process| process.oom_score_adj().is_some()) {
+            let lacks_score = process.is_some_and(|process: &Process| process.oom_score_adj().is_none());
+            if !lacks_score {
                 continue;
             }
             let Ok(config) = self.shim_config(&id) else { continue };

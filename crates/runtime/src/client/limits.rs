@@ -1,6 +1,8 @@
-//! Cgroup limits that the shim sets itself when a container is created with the embedded runtime. These are
-//! the limits that libcontainer ignores. On a cgroup v1 host without a devices controller they are all
-//! limits, because libcontainer requires that controller for any limit.
+//! Lists the cgroup files that the shim writes itself when it creates a container with the embedded OCI
+//! runtime, libcontainer.
+//!
+//! Usually these are only the limits that libcontainer ignores. On a cgroup v1 host without a devices
+//! controller, libcontainer sets no limits at all, so the shim writes all of them.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +11,7 @@ use libcontainer::oci_spec::runtime::{LinuxMemory, LinuxResources};
 use super::cgroup::cgroup_dir;
 use crate::host::{CgroupMount, HostFacts};
 
-/// Returns the cgroup files of all limits and their content, in the order in which they must be written.
+/// Returns the cgroup v1 files of all limits and their content, in the order in which they must be written.
 pub(crate) fn list_all_limits(
     resources: &LinuxResources,
     host: &HostFacts,
@@ -58,7 +60,8 @@ pub(crate) fn list_all_limits(
     files
 }
 
-/// Returns the cgroup files of the limits that libcontainer ignores, and their content.
+/// Returns the cgroup files and their content for the limits that libcontainer ignores: disabling the OOM
+/// killer, and the I/O weights of single devices.
 pub(crate) fn list_ignored_limits(
     resources: &LinuxResources,
     host: &HostFacts,

@@ -15,7 +15,9 @@ use crate::layout::{self, EXIT, ExitRecord, SHIM_CONFIG, ShimConfig, to_nanos};
 const LOST_EXIT_CODE: i32 = 128 + libc::SIGKILL;
 
 impl Inner {
-    /// Kills a container whose shim exited without recording an exit status, and records one.
+    /// Handles a container whose shim has ended without recording an exit status. If the container had
+    /// started, it is killed, and an exit is recorded for it. Otherwise, the result is `Status::Failed` with
+    /// the reason.
     pub(crate) fn record_lost_exit(&self, id: &str) -> Result<Status, RuntimeError> {
         if let Some(error) = self.read_error(id)? {
             return Ok(Status::Failed(error));
@@ -54,8 +56,8 @@ impl Inner {
             .map_err(|e| io_error("cannot kill the processes of", &config.cgroup_path, e))
     }
 
-    /// Kills the processes of a paused container, so that none of them runs again. They may have been saved,
-    /// and continue elsewhere.
+    /// Kills the processes of a paused container without letting any of them run again. That matters if they
+    /// were saved in a checkpoint, and continue on another node.
     pub(super) fn kill_if_paused(&self, config: &ShimConfig) -> Result<(), RuntimeError> {
         let host = &self.config.host;
         let cgroup = &config.cgroup_path;
@@ -66,7 +68,8 @@ impl Inner {
         // before the thaw, or it would run until the container's first process has exited.
         processes::send_kill(&processes::list(host, config));
         match self.set_frozen(&config.id, cgroup, false) {
-            // With cgroup v2, the processes exit at once, and their shim may have removed the cgroup.
+            // A failure only matters if the cgroup is still frozen. With cgroup v2, the processes exit at
+            // once, and their shim may have removed the cgroup already.
             Err(error) if freezer::is_frozen(host, cgroup) => {
                 Err(io_error("cannot resume the processes of", cgroup, error))
             }

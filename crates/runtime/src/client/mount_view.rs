@@ -26,7 +26,8 @@ const KERNEL_DIRECTORIES: [&str; 3] = ["/dev", "/proc", "/sys"];
 pub(super) struct EmptyNamespace(File);
 
 impl EmptyNamespace {
-    /// Creates the namespace. `directory` is any directory, and stays as it is.
+    /// Creates the namespace. `directory` is any existing directory. It serves as a mount point only inside
+    /// the new namespace.
     pub(super) fn create(directory: &Path) -> io::Result<Self> {
         run_on_new_thread(|| {
             unshare(CloneFlags::CLONE_NEWNS)?;
@@ -44,8 +45,8 @@ impl EmptyNamespace {
     /// Returns the view for the container with this bundle, or `None` if it needs all mounts of the machine.
     pub(super) fn plan_view(&self, spec: &Spec, config: &ShimConfig, bundle: &Path) -> Option<MountView> {
         let linux = spec.linux().as_ref()?;
-        // Hooks are programs of the machine. The mounts of a shared root propagate through the machine's
-        // root.
+        // Hooks are programs of the machine, so they need its file systems. A shared root needs the machine's
+        // root, through which its mounts propagate.
         if spec.hooks().is_some() || linux.rootfs_propagation().as_deref() == Some("shared") {
             return None;
         }
@@ -65,9 +66,14 @@ impl EmptyNamespace {
     }
 }
 
-/// Returns the paths to mount so that each of the `needed` ones leads to the same file as on the machine.
-/// Returns `None` if one lies below another, where a link or a later mount could make a difference. `resolve`
-/// follows the links in an existing path.
+/// Returns the paths to mount into the empty namespace, so that each `needed` path leads to the same file as
+/// on the machine. `resolve` follows the links in an existing path.
+///
+/// Returns `None` if that cannot be guaranteed:
+///
+/// * a path contains `..`;
+/// * a path below `/dev`, `/proc` or `/sys` is a link to somewhere else;
+/// * one path lies below another, where a link or a later mount could make a difference.
 fn select_paths<'a>(
     needed: impl Iterator<Item = &'a Path>,
     resolve: impl Fn(&Path) -> Option<PathBuf>,

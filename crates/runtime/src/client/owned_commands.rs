@@ -21,7 +21,8 @@ use crate::sessions::{read_group_and_session, read_start_time};
 
 /// Subdirectory with one file for each command, named after its pid.
 const DIRECTORY: &str = "commands";
-/// Largest number of searches for processes that the found ones have started meanwhile.
+/// Largest number of rounds in which a command's processes are listed and stopped. Several rounds are needed,
+/// because a process can fork between the listing and the signal.
 const MAX_SEARCHES: usize = 16;
 
 #[derive(Serialize, Deserialize)]
@@ -59,8 +60,8 @@ pub(super) fn list_owners(inner: &Inner, id: &str) -> Result<Vec<String>, Runtim
     Ok(owners.into_iter().collect())
 }
 
-/// Kills the processes of an owner's commands. All are stopped first, so that no script goes on after the end
-/// of its current step.
+/// Kills the processes of an owner's commands. All of them first receive SIGSTOP, so that a script cannot
+/// start its next step when its current child is killed.
 pub(super) fn kill_commands(inner: &Inner, id: &str, owner: &str) -> Result<(), RuntimeError> {
     let send = |pids: &BTreeSet<i32>, signal| {
         for pid in pids {
@@ -92,7 +93,7 @@ fn read_records(inner: &Inner, id: &str) -> Result<Vec<(PathBuf, Record)>, Runti
     else {
         return Ok(Vec::new());
     };
-    // Other files are being written.
+    // Files with another extension are temporary files that are still being written.
     let paths = entries
         .flatten()
         .map(|entry| entry.path())

@@ -47,11 +47,13 @@ pub(crate) async fn send_request(dir: &Path, request: &Request) -> io::Result<Op
 pub(crate) async fn request_exit(dir: &Path) -> io::Result<Option<UnixStream>> {
     let Some(mut socket) = connect(dir).await? else { return Ok(None) };
     match socket.write_all(&encode(&Request::Wait)?).await {
-        // The shim exits, or rejects the client. The reader notices it.
-        Err(error) if !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
-            Err(error)
+        Ok(()) => Ok(Some(socket)),
+        // The shim is exiting, or rejects the client. `read_reply` then finds the socket closed, and reports
+        // that.
+        Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
+            Ok(Some(socket))
         }
-        _ => Ok(Some(socket)),
+        Err(error) => Err(error),
     }
 }
 
@@ -140,20 +142,19 @@ pub(crate) async fn connect(dir: &Path) -> io::Result<Option<UnixStream>> {
 async fn try_connect(dir: &Path) -> io::Result<Option<UnixStream>> {
     let Some(dir) = if_exists(open_dir(dir))? else { return Ok(None) };
     loop {
-        return match UnixStream::connect(build_short_path(&dir)).await {
-            Ok(stream) => Ok(Some(stream)),
+        match UnixStream::connect(build_short_path(&dir)).await {
+            Ok(stream) => return Ok(Some(stream)),
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) =>
             {
-                Ok(None)
+                return Ok(None);
             }
-            // The shim exited before it accepted the connection; the next one is refused.
+            // The shim exited before it accepted the connection, so the next attempt is refused.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                continue;
             }
-            Err(error) => Err(error),
-        };
+            Err(error) => return Err(error),
+        }
     }
 }
 
@@ -162,7 +163,8 @@ fn open_dir(dir: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(flags.bits()).open(dir)
 }
 
-/// Returns a short path, because a socket address holds at most 107 bytes.
+/// Returns a short path of the socket in an open directory. The real path may be too long, because a socket
+/// address holds at most 107 bytes.
 fn build_short_path(dir: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())
 }

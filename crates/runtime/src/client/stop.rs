@@ -33,12 +33,13 @@ impl Shims {
         if self.recorded_exit(id)?.is_some() {
             return self.wait(id).await;
         }
-        // The request runs in its own task, so that a cancelled caller cannot leave a signal sent but not
-        // recorded.
+        // The request runs in its own tokio task, so that a cancelled caller cannot leave a signal sent but
+        // not recorded.
         let shims = self.clone();
         let owned = id.to_owned();
         let requested = tokio::spawn(async move { shims.request_stop(&owned, signal, grace).await });
         let stopping = requested.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
+        // A paused container must be resumed to handle the signal.
         if let Err(error) = self.resume(id).await {
             // This is not fatal: processes that cannot handle the signal are killed after the grace period.
             tracing::warn!(id, %error, "a container cannot receive the signal to stop");
@@ -54,8 +55,8 @@ impl Shims {
         self.kill(id).await
     }
 
-    /// Sends the signal, unless the container was asked to stop before. Then the earlier of the two deadlines
-    /// counts.
+    /// Sends the stop signal and records the request. If the container was asked to stop before, the earlier
+    /// of the two deadlines counts, and a signal is only sent if a user has chosen a different one.
     async fn request_stop(
         &self,
         id: &str,
@@ -74,10 +75,12 @@ impl Shims {
             }
         };
         let is_shim_hung = if sends_signal {
-            // This file tells the shim of a command that the exit was requested. An error is ignored, because
-            // a full disk must not prevent the signal; `write_stop` reports it below.
+            // If `id` is a command inside a container, this file tells its shim that the exit was requested.
+            // An error is ignored, because a full disk must not prevent the signal; `write_stop` reports it
+            // below.
             let _ = std::fs::File::create(self.inner.dir(id)?.join(STOPPING));
-            !self.send_signal(id, number).await?
+            let is_shim_responsive = self.send_signal(id, number).await?;
+            !is_shim_responsive
         } else {
             matches!(self.probe(id).await, Err(RuntimeError::Hung(_)))
         };
@@ -97,7 +100,7 @@ impl Shims {
             },
         };
         self.inner.write_stop(id, &record)?;
-        // The clock may have been changed since the first request.
+        // The result is limited to `grace`, because the clock may have been set back since the first request.
         let remaining = Duration::from_nanos(record.deadline_nanos.saturating_sub(now)).min(grace);
         Ok(StopProgress { remaining, is_shim_hung })
     }
@@ -137,7 +140,7 @@ impl Inner {
 
     /// Returns how the container was asked to stop, if it was.
     pub(super) fn stop_request(&self, id: &str) -> Option<StopRequest> {
-        // Without the record, the container only counts as not asked.
+        // A record that cannot be read is treated as absent.
         self.read_stop(id).ok().flatten().as_ref().map(StopRequest::from)
     }
 }

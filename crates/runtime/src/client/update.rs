@@ -41,7 +41,7 @@ fn list_limit_files(
     cgroup_path: &Path,
     limits: &Resources,
 ) -> Result<Vec<LimitFile>, SpecError> {
-    // The conversion needs a spec, of which only the limits matter here.
+    // `build_oci_resources` takes a whole container spec, so the limits are put into a dummy spec.
     let mut spec = ContainerSpec::new("update", "/", Vec::new());
     spec.resources = limits.clone();
     let resources = build_oci_resources(&spec, host)?;
@@ -59,6 +59,7 @@ fn list_limit_files(
         }
     };
     let is_v2 = |controller| host.controller_mount(controller).is_some_and(|mount| mount.v2);
+    // Values that exist only in cgroup v2 are in the OCI spec's map `unified`, by file name.
     let v2_file = |name: &str| resources.unified().as_ref().and_then(|files| files.get(name).cloned());
 
     let memory = resources.memory().unwrap_or_default();
@@ -89,7 +90,8 @@ fn list_limit_files(
     if let Some(cpus) = cpu.cpus().clone() {
         set("cpuset", "cpuset.cpus", "cpuset.cpus", Some(cpus), "");
     } else {
-        // An empty list means the CPUs of the parent. Cgroup v1 has no such value.
+        // In cgroup v2, an empty list means the CPUs of the parent. It is written as a newline, because an
+        // empty write has no effect. Cgroup v1 has no such value.
         set("cpuset", "", "cpuset.cpus", None, "\n");
     }
     set("pids", "pids.max", "pids.max", resources.pids().as_ref().map(|p| p.limit().to_string()), "max");

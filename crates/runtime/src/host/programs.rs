@@ -16,10 +16,13 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     directories.map(|directory| directory.join(name)).find(|path| path.is_absolute() && path.is_file())
 }
 
-/// Allows the execution of the files in a directory. If its file system is mounted with `noexec`, the
-/// directory is mounted on itself without this flag. A process that is root only in a user namespace cannot
-/// remove the flag: then an empty tmpfs is mounted on the directory and hides its files. So callers write the
-/// files afterwards.
+/// Allows the execution of the files in a directory whose file system may be mounted with `noexec`. It tries
+/// in this order:
+///
+/// 1. Remount the directory without the flag, if it is a mount point.
+/// 2. Bind-mount the directory on itself, and remount that.
+/// 3. Mount an empty tmpfs on it. This is for a process that is root only in a user namespace, and so cannot
+///    remove the flag. The tmpfs hides existing files, so callers write their files afterwards.
 ///
 /// # Errors
 /// If the directory cannot be mounted like this.

@@ -43,8 +43,8 @@ pub fn is_rootless() -> bool {
     fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_rootless_map(&map))
 }
 
-/// Returns `true` if root stands for the single id of a user. In a machine's container, root is the first id
-/// of a range.
+/// Returns `true` if a `uid_map` maps root to a single id, which is the user who has started a rootless
+/// agent. In a system container such as LXC, root is instead the first id of a range.
 fn is_rootless_map(map: &str) -> bool {
     // A line is `FIRST_INNER_ID FIRST_OUTER_ID COUNT`.
     map.lines().any(|line| matches!(Vec::from_iter(line.split_whitespace())[..], ["0", _, "1"]))
