@@ -28,8 +28,8 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Rights},
+    ids::Timestamp,
     model::{NotifyTarget, ReportedProblem, TargetUpdate},
-    selected_ids::Timestamp,
     state::State,
 };
 use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read, may_read_details};

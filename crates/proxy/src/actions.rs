@@ -215,7 +215,7 @@ pub(crate) async fn apply_to_response(
                 }
             }
             Action::Cors(cors) => {
-                cors.add_headers(response_context.cors_origin.as_ref(), response.headers_mut())
+                cors.add_headers(response_context.cors_origin.as_ref(), response.headers_mut());
             }
             Action::Compress { min_bytes, excluded_types } => {
                 compress::apply(response, response_context.accepts_gzip, *min_bytes, excluded_types);

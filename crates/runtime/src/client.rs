@@ -359,9 +359,9 @@ impl ContainerRuntime for Shims {
             return Ok(Status::Exited(exit));
         }
         if let Some(started) = self.inner.read_start(id)? {
-            // No request is sent: a shim that hangs does not reply, although its container runs.
             let dir = self.inner.dir(id)?;
-            // The shim's socket shows whether the shim still exists.
+            // The socket shows whether the shim still exists. No request is sent, because a hanging shim
+            // would not reply although its container runs.
             let is_open = shim_socket::is_open(&dir)
                 .await
                 .map_err(|e| io_error("cannot connect to the shim in", &dir, e))?;

@@ -102,7 +102,6 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
         head.uri = head.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     }
     let headers = &mut head.headers;
-
     let proxy_credentials = headers.remove(header::PROXY_AUTHORIZATION);
     remove_hop_headers(headers);
     // HTTP/2 can split the cookies into several headers, but a task that speaks HTTP/1 expects one.

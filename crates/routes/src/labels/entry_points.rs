@@ -106,7 +106,6 @@ impl EntryPoints {
                 _ => find_entrance(&name),
             };
             let Some(entrance) = entrance else { continue };
-
             let point = if entrance == Entrance::Https { &mut found.https } else { &mut found.http };
             point.exists = true;
             point.is_default |= is_default;
