@@ -14,11 +14,14 @@ use wharf_proto::v1::{GetRequest, Kind, Task};
 /// If the service does not exist, or none of its tasks is running.
 pub(in crate::commands) async fn list_running_tasks_of(client: &Client, target: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    // A name has one entry, except for a project of `docker compose`, which has one for each container. Only
-    // the tasks of the last entry are returned.
+    let mut without_tasks = None;
+    // A name has one entry, except for a project of `docker compose`, which has one for each container.
     for named in names::resolve(client, &[target.to_owned()]).await? {
         let (kind, name, request) = match named {
-            ResolvedName::Task(name) => return Ok(vec![name]),
+            ResolvedName::Task(name) => {
+                found.push(name);
+                continue;
+            }
             ResolvedName::Service(name) => {
                 ("service", name.clone(), GetRequest { service: name, ..list_request(Kind::Task) })
             }
@@ -26,14 +29,18 @@ pub(in crate::commands) async fn list_running_tasks_of(client: &Client, target: 
                 ("stack", name.clone(), GetRequest { stack: name, ..list_request(Kind::Task) })
             }
         };
-        found = list_running_tasks(client, &request).await?;
-        if found.is_empty() {
-            return Err(Failure::not_found(format!(
+        let running = list_running_tasks(client, &request).await?;
+        if running.is_empty() {
+            without_tasks = Some(Failure::not_found(format!(
                 "no task of {kind} {name} is running; for the reason, use: wharf get tasks {name} --all"
             )));
         }
+        found.extend(running);
     }
-    Ok(found)
+    match without_tasks {
+        Some(failure) if found.is_empty() => Err(failure),
+        _ => Ok(found),
+    }
 }
 
 /// Returns the names of the running tasks that a request selects.
