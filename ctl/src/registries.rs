@@ -18,7 +18,8 @@ use wharf_cluster::model::{PROBED_REPOSITORY, qualify_image_name};
 use wharf_image::{ImageName, RegistrySettings};
 use wharf_proto::v1::{Kind, Registry};
 
-/// Fails unless a registry or its mirror answers the cluster. A refusal is an answer.
+/// Checks that the cluster can reach a registry or its mirror, by asking for an image that need not exist. A
+/// denied request also proves that the registry is reachable, so it is a success.
 pub(crate) async fn check_registry(client: &Client, host: &str) -> std::result::Result<(), Unresolved> {
     match client.has_image(&format!("{host}/{PROBED_REPOSITORY}")).await {
         Err(cause) if cause.reason != Reason::Denied => Err(cause),
@@ -37,7 +38,7 @@ impl Registries {
     /// If the request fails.
     pub async fn fetch(client: &Client) -> Result<Self> {
         let found = match client.get(&list_request(Kind::Registry)).await {
-            // Controllers of older versions do not support registries.
+            // Older controllers reject the unknown kind as a usage error. They have no registry settings.
             Err(failure) if failure.exit_code == USAGE => Vec::new(),
             objects => into_registries(objects?),
         };
@@ -72,8 +73,8 @@ impl Registries {
     /// Otherwise, it refers to the default registry.
     ///
     /// # Errors
-    /// If the context's registry does not say whether it has the image. The default registry may have a
-    /// stranger's image with the same name.
+    /// If the check whether the context's registry has the image fails. There is no fallback to the default
+    /// registry then, because it may have a stranger's image with the same name.
     pub async fn resolve_image(&self, client: &Client, image: &str) -> Result<String> {
         let qualified = self.qualify_image(image).into_owned();
         let Some(in_context) = self.name_in_context(client, image) else { return Ok(qualified) };
@@ -101,6 +102,8 @@ impl Registries {
     /// # Errors
     /// If the image name is invalid.
     pub fn resolve_target(&self, client: &Client, name: &str) -> Result<ImageName> {
+        // `parse_target` adds the context's registry to a name without one, so the default registry is only
+        // added here if the context has none.
         let qualified =
             if client.registry.is_some() { Cow::Borrowed(name) } else { self.qualify_image(name) };
         parse_target(Some(client), &qualified)
@@ -117,6 +120,8 @@ impl Registries {
         let with_mirrors = self.0.values().filter(|registry| !registry.mirrors.is_empty());
         let replicated = self.0.values().filter(|registry| !registry.primary.is_empty());
         RegistrySettings {
+            // After a failover, the primary replica of a registry has another address than the registry's
+            // name.
             addresses: replicated.map(|registry| (registry.host.clone(), registry.primary.clone())).collect(),
             plain_http: without_tls.map(|registry| registry.host.clone()).collect(),
             mirrors: with_mirrors.map(|registry| (registry.host.clone(), registry.mirrors.clone())).collect(),

@@ -14,7 +14,7 @@ use wharf_cluster::model::FileKind;
 pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
     let max_size = kind.max_size();
     let mut data = Vec::new();
-    // One more byte shows that the file is too large.
+    // Reading one byte more than the limit shows whether the file is too large.
     if path == Path::new("-") {
         io::stdin().lock().take(max_size as u64 + 1).read_to_end(&mut data)?;
     } else {
@@ -33,6 +33,7 @@ pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
 /// If the file cannot be read, or is no text.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let failed = |cause: &str| Failure::failed(format!("cannot read {}: {cause}", path.display()));
+    // The kind only selects the size limit.
     let bytes = read_file(path, FileKind::Secret).map_err(|error| failed(&error.to_string()))?;
     wharf_compose::encoding::decode(bytes)
         .map_err(|_| failed("it is no text; openssl converts DER and PKCS #12 to PEM"))

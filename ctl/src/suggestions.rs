@@ -12,7 +12,8 @@ use wharf_proto::{kinds::KINDS, v1::Kind};
 
 /// Timeout of the request for the existing names, after a command has failed.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Missing kinds for which objects of several kinds are suggested.
+/// For the kind that an error names as missing, the kinds among whose objects a similar name is searched. For
+/// all other kinds, only objects of the same kind are searched.
 const RELATED_KINDS: [(&str, &[Kind]); 3] = [
     ("service or task", &[Kind::Service, Kind::Task, Kind::Stack]),
     ("task", &[Kind::Task, Kind::Service, Kind::Stack]),
@@ -51,8 +52,11 @@ pub(crate) async fn warn_about_new_volumes(client: &Client, names: &[&str]) {
     }
 }
 
-/// Returns the end of an error message about the missing object `name`: the kind of an object that has this
-/// name, or the most similar name.
+/// Returns the end of an error message about the missing object `name`:
+///
+/// * "; shop is a stack", if an object of another kind has exactly this name
+/// * "; did you mean shop/web?", if a name is similar
+/// * an empty text otherwise
 fn suggest_name(name: &str, existing: &[(Kind, String)]) -> String {
     if let Some((kind, _)) = existing.iter().find(|(_, existing)| existing == name) {
         return format!("; {name} is a {}", kind.word());
@@ -63,10 +67,12 @@ fn suggest_name(name: &str, existing: &[(Kind, String)]) -> String {
 
 /// Returns the kinds to suggest names of, if the cause of a failure is a missing object.
 fn find_kinds(failure: &Failure) -> Option<&'static [Kind]> {
-    let named = KINDS.iter().filter(|kind| kind.is_found_by_name());
-    let mut words =
-        RELATED_KINDS.into_iter().chain(named.map(|kind| (kind.name, std::slice::from_ref(&kind.kind))));
-    words.find(|(word, _)| *word == failure.cause.missing_kind).map(|(_, kinds)| kinds)
+    let missing_kind = failure.cause.missing_kind.as_str();
+    if let Some((_, kinds)) = RELATED_KINDS.into_iter().find(|(name, _)| *name == missing_kind) {
+        return Some(kinds);
+    }
+    let description = KINDS.iter().find(|kind| kind.is_found_by_name() && kind.name == missing_kind)?;
+    Some(std::slice::from_ref(&description.kind))
 }
 
 /// Returns the full name that is most similar to `name`. If `name` has no stack, names are compared without

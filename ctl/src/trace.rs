@@ -1,5 +1,5 @@
-//! Tracing span of this command. Each write carries the span's context, so that the controllers continue the
-//! trace.
+//! OpenTelemetry span of this command. Each write request carries the span's context, so that the controllers
+//! continue the trace.
 
 use std::{sync::OnceLock, time::SystemTime};
 
@@ -13,12 +13,15 @@ static CONTEXT: OnceLock<SpanContext> = OnceLock::new();
 /// Span of the running command, and its collector.
 pub struct CommandTrace {
     span: Span,
-    /// The error is the reason why the variables are unusable.
+    /// Sends the span to the collector. It is an error if the environment variables that configure it are
+    /// invalid; `finish` reports that.
     exporter: anyhow::Result<Exporter>,
 }
 
 impl CommandTrace {
-    /// Begins the span if the environment names a collector. CI systems name their own span in `TRACEPARENT`.
+    /// Begins the span of a command. Returns `None` if the environment names no collector.
+    ///
+    /// If `TRACEPARENT` names a span, as CI systems do, that span is the parent.
     pub fn begin(command: &str) -> Option<Self> {
         let parent = std::env::var("TRACEPARENT").ok().and_then(|text| SpanContext::parse(&text));
         let trace = Exporter::from_environment("wharf").transpose().map(|exporter| {
@@ -28,9 +31,12 @@ impl CommandTrace {
             };
             CommandTrace { span, exporter }
         });
-        let own = trace.as_ref().filter(|trace| trace.exporter.is_ok()).map(|trace| trace.span.context);
-        // Without a span of its own, the command passes the parent's context on.
-        if let Some(context) = own.or(parent) {
+        let own_context = match &trace {
+            Some(CommandTrace { span, exporter: Ok(_) }) => Some(span.context),
+            _ => None,
+        };
+        // If the command cannot export a span of its own, its requests carry the parent's context.
+        if let Some(context) = own_context.or(parent) {
             CONTEXT.get_or_init(|| context);
         }
         trace
@@ -38,17 +44,18 @@ impl CommandTrace {
 
     /// Ends the span and sends it.
     pub async fn finish(self, result: &Result<()>) {
-        let error = result
-            .as_ref()
-            .err()
-            .filter(|failure| failure.exit_code != 0)
-            .map(|failure| format!("exit code {}", failure.exit_code));
+        let error = match result {
+            // A failure with code 0, such as a closed standard output, is not an error.
+            Err(failure) if failure.exit_code != 0 => Some(format!("exit code {}", failure.exit_code)),
+            _ => None,
+        };
         let span = Span { end: SystemTime::now(), error, ..self.span };
         let sent = match self.exporter {
             Ok(exporter) if span.context.is_sampled => exporter.export(&[span]).await,
-            exporter => exporter.map(drop),
+            Ok(_) => Ok(()),
+            Err(invalid_settings) => Err(invalid_settings),
         };
-        // The variables may be meant for other programs, so they must not make the command fail.
+        // The environment variables may be meant for other programs, so an error is only a warning.
         if let Err(reason) = sent {
             eprintln!("warning: {reason:#}");
         }

@@ -14,7 +14,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Connection whose call has no response yet.
 pub struct Tunnel {
+    /// End of an in-memory pipe that the caller gets. What it writes there becomes the call's requests.
     connection: DuplexStream,
+    /// Writes the call's responses into the other end of the pipe.
     writer: WriteHalf<DuplexStream>,
 }
 

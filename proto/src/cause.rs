@@ -26,7 +26,7 @@ impl Cause {
         bytes.and_then(|bytes| Cause::decode(bytes).ok()).unwrap_or_default()
     }
 
-    /// Adds this cause to the error of a call.
+    /// Adds this cause to the error of a call. A cause that is empty or larger than `MAX_SIZE` is left out.
     #[must_use]
     pub fn attach(&self, mut status: Status) -> Status {
         if (1..=MAX_SIZE).contains(&self.encoded_len()) {

@@ -1,4 +1,6 @@
-//! Key sequence that detaches a client from a terminal, as in Docker.
+//! Detects the key sequence that detaches a client from a terminal, such as Docker's `ctrl-p,ctrl-q`.
+//!
+//! The input arrives in pieces, and the sequence is searched with the algorithm of Knuth, Morris and Pratt.
 
 use crate::Invalid;
 
@@ -6,9 +8,10 @@ use crate::Invalid;
 #[derive(Debug, Clone, Default)]
 pub struct DetachKeys {
     sequence: Vec<u8>,
-    /// For each number of matched bytes, starting with 1: how many of the last ones are also the beginning of
-    /// the sequence, so that another match may already have begun there. For `a,a,b`: 0, 1, 0.
-    repeated: Vec<usize>,
+    /// Entry `n - 1` says how many bytes remain matched if a mismatch follows `n` matched bytes. That is the
+    /// length of the longest proper suffix of these bytes which is also a prefix of the sequence. For
+    /// `a,a,b`: 0, 1, 0.
+    fallback_lengths: Vec<usize>,
     /// Number of bytes of the sequence that the latest input ends with. It is less than the length of the
     /// sequence.
     matched: usize,
@@ -50,7 +53,7 @@ impl DetachKeys {
             return Ok(DetachKeys::default());
         }
         let sequence = text.split(',').map(parse_key).collect::<Result<Vec<u8>, _>>()?;
-        Ok(DetachKeys { repeated: find_repeated_beginnings(&sequence), sequence, matched: 0 })
+        Ok(DetachKeys { fallback_lengths: compute_fallback_lengths(&sequence), sequence, matched: 0 })
     }
 
     /// Removes the detach keys from typed bytes. Bytes that may be the start of the sequence are held back
@@ -58,9 +61,10 @@ impl DetachKeys {
     pub fn filter(&mut self, typed: &[u8]) -> FilteredInput {
         let mut input = Vec::with_capacity(typed.len() + self.matched);
         for byte in typed {
-            // The sequence may also begin within the bytes that are held back: `a,a,b` within `a,a,a,b`.
+            // On a mismatch, the sequence may still begin within the bytes that are held back, as `a,a,b`
+            // does in `a,a,a,b`. So only the bytes before that beginning are forwarded.
             while self.matched > 0 && self.sequence.get(self.matched) != Some(byte) {
-                let still_matched = self.repeated[self.matched - 1];
+                let still_matched = self.fallback_lengths[self.matched - 1];
                 input.extend_from_slice(&self.sequence[..self.matched - still_matched]);
                 self.matched = still_matched;
             }
@@ -78,16 +82,17 @@ impl DetachKeys {
     }
 }
 
-/// Returns the field `repeated` of [`DetachKeys`]. Each entry follows from the previous ones, as in the
-/// algorithm of Knuth, Morris and Pratt, so that long sequences cost little.
-fn find_repeated_beginnings(sequence: &[u8]) -> Vec<usize> {
-    let mut repeated: Vec<usize> = Vec::with_capacity(sequence.len());
+/// Returns the field `fallback_lengths` of [`DetachKeys`], in linear time.
+fn compute_fallback_lengths(sequence: &[u8]) -> Vec<usize> {
+    let mut fallback_lengths: Vec<usize> = Vec::with_capacity(sequence.len());
     for (index, byte) in sequence.iter().enumerate() {
-        let mut length = repeated.last().copied().unwrap_or(0);
+        // Start with the prefix that ends at the previous byte, and shorten it until this byte continues it.
+        let mut length = fallback_lengths.last().copied().unwrap_or(0);
         while length > 0 && sequence[length] != *byte {
-            length = repeated[length - 1];
+            length = fallback_lengths[length - 1];
         }
-        repeated.push(if index > 0 && sequence[length] == *byte { length + 1 } else { 0 });
+        // The first byte matches itself, but a single byte has no proper suffix.
+        fallback_lengths.push(if index > 0 && sequence[length] == *byte { length + 1 } else { 0 });
     }
-    repeated
+    fallback_lengths
 }

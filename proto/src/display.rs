@@ -13,8 +13,10 @@ pub use wharf_units::format_bytes;
 /// end, and `waiting` if it starts after a restart delay.
 pub fn task_state(task: &Task) -> String {
     let is_delayed = task.desired() == Some(DesiredState::Ready) && task.hold_until.is_some();
+    if task.paused {
+        return "paused".to_owned();
+    }
     match task.state() {
-        _ if task.paused => "paused".to_owned(),
         Some(state) if !state.is_final() && task.must_stop() => "stopping".to_owned(),
         Some(state) if state < TaskState::Starting && is_delayed => "waiting".to_owned(),
         _ => task.state.clone(),
@@ -48,23 +50,36 @@ pub fn strip_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }
 
-/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. A server
-/// is never done. Between its runs, a job with a schedule or with parameters is `idle`.
+/// Formats the numbers of running and desired tasks of a service. The first case that applies is shown:
+///
+/// * `idle`: a job with a schedule or with parameters is between its runs
+/// * `asleep`: autoscaling has scaled the service to zero
+/// * `2/3, 1 unknown`: the node of a running task does not answer
+/// * `2/3`: no task has completed
+/// * `2/3, 1 ended`: a task of a server has completed, although it is not meant to
+/// * `done`: all tasks have completed
+/// * `2/3, 1 done`: some tasks have completed
 pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
-    match finished {
-        _ if service.has_runs() && *desired == 0 => "idle".to_owned(),
-        _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
-        _ if service.unconfirmed > 0 => format!("{running}/{desired}, {} unknown", service.unconfirmed),
-        0 => format!("{running}/{desired}"),
-        _ if is_server(service) => format!("{running}/{desired}, {finished} ended"),
-        _ if *running == 0 && finished >= desired => "done".to_owned(),
-        _ => format!("{running}/{desired}, {finished} done"),
+    if service.has_runs() && *desired == 0 {
+        "idle".to_owned()
+    } else if service.activity() == Some(Activity::Asleep) {
+        "asleep".to_owned()
+    } else if service.unconfirmed > 0 {
+        format!("{running}/{desired}, {} unknown", service.unconfirmed)
+    } else if *finished == 0 {
+        format!("{running}/{desired}")
+    } else if is_server(service) {
+        format!("{running}/{desired}, {finished} ended")
+    } else if *running == 0 && finished >= desired {
+        "done".to_owned()
+    } else {
+        format!("{running}/{desired}, {finished} done")
     }
 }
 
-/// Returns whether a service has a published port or the labels of a route, so that its program is not meant
-/// to end.
+/// Returns whether a service's process is not meant to end, because the service has a published port or the
+/// labels of an HTTP route. Jobs and single containers, which are in `RUN_STACK`, are never servers.
 fn is_server(service: &Service) -> bool {
     if service.is_job() || service.stack == RUN_STACK {
         return false;
@@ -72,7 +87,7 @@ fn is_server(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     let containers = spec.template.iter().flat_map(|template| &template.container);
     let labels = containers.flat_map(|container| &container.labels).chain(&spec.labels);
-    // Compose files also use this label to say that a service has no route.
+    // `traefik.enable` alone proves nothing, because Compose files also set it to `false`.
     let mut names = labels.map(|(name, _)| name).filter(|name| *name != "traefik.enable");
     !format_ports(service).is_empty() || names.any(|name| is_route_label(name))
 }
@@ -103,13 +118,19 @@ pub fn describe_scaling(service: &Service) -> String {
     let settings = wharf_cluster::model::ScalePolicy::from(policy).list_settings();
     let settings = Vec::from_iter(settings.iter().map(|(key, value)| format!("{key} {value}"))).join(", ");
     let scaling = service.scaling.as_deref();
-    let state = match scaling.map_or("", |scaling| scaling.awake_reason.as_str()) {
-        _ if policy.suspended => "stopped by hand".to_owned(),
-        _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
-        "" => String::new(),
-        reason => format!("awake: {reason}"),
+    let awake_reason = scaling.map_or("", |scaling| scaling.awake_reason.as_str());
+    let state = if policy.suspended {
+        "stopped by hand".to_owned()
+    } else if service.activity() == Some(Activity::Asleep) {
+        "asleep".to_owned()
+    } else if awake_reason.is_empty() {
+        String::new()
+    } else {
+        format!("awake: {awake_reason}")
     };
-    let parts = [settings.as_str(), scaling.map_or("", |scaling| scaling.obstacle.as_str()), state.as_str()];
+    // The obstacle is the reason why the number of tasks does not follow the load at present.
+    let obstacle = scaling.map_or("", |scaling| scaling.obstacle.as_str());
+    let parts = [settings.as_str(), obstacle, state.as_str()];
     Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ")
 }
 
@@ -185,7 +206,7 @@ pub fn compare_versions(stack: &str, from: &TemplateVersion, to: &TemplateVersio
     diff_templates(stack, &from, &to)
 }
 
-/// Settings that descriptions of a service show in forms of their own.
+/// Settings that have their own lines in the description of a service, so `list_further_settings` omits them.
 const SUMMARIZED_SETTINGS: [&str; 10] = [
     "image",
     "ports",
@@ -199,15 +220,19 @@ const SUMMARIZED_SETTINGS: [&str; 10] = [
     "deploy.x-wharf-schedule.time_zone",
 ];
 
-/// Returns the settings of a service by their names in Compose, except for defaults, its image, ports,
-/// resources, constraints and schedule. Returns `None` if this program does not support one of them.
+/// Returns the settings of a service that its description does not show elsewhere, by their names in Compose.
+/// It omits defaults, `SUMMARIZED_SETTINGS` and autoscaling. Returns `None` if this program cannot convert
+/// the spec, for example because of a newer setting.
 pub fn list_further_settings(service: &Service) -> Option<BTreeMap<String, Vec<String>>> {
     let mut spec = service.spec.clone()?;
+    // Only a standalone container has a lifecycle. It is taken out because `ServiceSpec::try_from` rejects
+    // it.
     let lifecycle = spec.template.as_mut()?.container.as_mut()?.lifecycle.take();
     let mut settings = list_settings(&ServiceSpec::try_from(spec).ok()?);
     settings.retain(|name, _| !SUMMARIZED_SETTINGS.contains(&name.as_str()));
     settings.retain(|name, _| !name.starts_with("deploy.x-wharf-scale."));
-    // Docker's restart policy applies to a standalone container, and it is never updated.
+    // A standalone container follows Docker's restart policy in its lifecycle, so that replaces the settings
+    // of the service.
     if let Some(lifecycle) = lifecycle {
         settings
             .retain(|name, _| name != "deploy.max_concurrent" && !name.starts_with("deploy.restart_policy."));

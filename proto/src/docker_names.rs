@@ -30,11 +30,13 @@ pub fn container_id(task: TaskId) -> String {
 pub fn parse_container_id(text: &str) -> Option<TaskId> {
     let number = u64::from_str_radix(text.get(..16)?, 16).ok()?;
     let task = TaskId(unmix(number));
+    // Any 16 digits unmix to some number, so the hashed rest of the id has to match too.
     (container_id(task) == text).then_some(task)
 }
 
 /// Returns the id of a service or task with this number: 25 digits and lowercase letters.
 pub fn swarm_id(number: u64) -> String {
+    // The id is the mixed number in base 36, padded with zeros, followed by digits of a hash.
     let mut digits = [0; NUMBER_DIGITS];
     let mut rest = mix(number);
     for digit in digits.iter_mut().rev() {
@@ -51,18 +53,19 @@ pub fn parse_swarm_id(text: &str) -> Option<u64> {
     (swarm_id(number) == text).then_some(number)
 }
 
-/// Bit that is set in the numbers of nodes, which are counted separately from services and tasks.
-const NODE: u64 = 1 << 63;
+/// Bit that is set in the number of a node before it becomes an id. Nodes are counted separately from
+/// services and tasks, so their ids would collide without it.
+const NODE_BIT: u64 = 1 << 63;
 
 /// Returns the id of the node with this number, in the form of the ids of services.
 #[must_use]
 pub fn node_id(number: u64) -> String {
-    swarm_id(number | NODE)
+    swarm_id(number | NODE_BIT)
 }
 
 /// Returns the number of the node with this full id.
 pub fn parse_node_id(text: &str) -> Option<u64> {
-    parse_swarm_id(text).filter(|number| number & NODE != 0).map(|number| number & !NODE)
+    parse_swarm_id(text).filter(|number| number & NODE_BIT != 0).map(|number| number & !NODE_BIT)
 }
 
 /// Returns the id of an object that has only a name, such as a secret: 25 digits and lowercase letters.
@@ -116,7 +119,11 @@ pub struct SwarmTask<'a> {
 }
 
 impl SwarmTask<'_> {
-    /// Returns the name of the task's container at the cluster's endpoint, and the labels that a swarm adds.
+    /// Returns the name and the additional labels with which the cluster's Docker API shows the task's
+    /// container.
+    ///
+    /// A single container, as of `wharf run` or `docker run`, is a service in `RUN_STACK`. It keeps its own
+    /// name, and gets no labels. Any other task is named and labelled as in Docker Swarm.
     #[must_use]
     pub fn describe_container(&self) -> (String, Vec<(&'static str, String)>) {
         match self.service.strip_prefix(RUN_STACK).and_then(|rest| rest.strip_prefix('/')) {
@@ -125,7 +132,8 @@ impl SwarmTask<'_> {
         }
     }
 
-    /// Returns the name of the task in a swarm.
+    /// Returns the name of the task in Docker Swarm: `SERVICE.SLOT.ID`. A global service has the node's id in
+    /// place of the slot.
     pub fn name(&self) -> String {
         let slot = match self.slot {
             0 => node_id(self.node.0),

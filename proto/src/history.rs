@@ -12,7 +12,8 @@ pub const HOUR: u64 = 60 * MINUTE;
 /// Milliseconds of a day.
 pub const DAY: u64 = 24 * HOUR;
 
-/// Length of the samples that agents store, each with the time for which they keep them.
+/// Resolutions in which agents store measurements, as pairs of the duration of a sample and its retention
+/// time.
 pub const RESOLUTIONS: [(u64, u64); 3] = [(MINUTE, 25 * HOUR), (10 * MINUTE, 2 * DAY), (HOUR, 8 * DAY)];
 /// Largest number of points in a series.
 pub const MAX_POINTS: u32 = 200;
@@ -20,13 +21,15 @@ pub const MAX_POINTS: u32 = 200;
 pub const MAX_SERIES: usize = 1000;
 /// Largest number of marks in a response.
 pub const MAX_MARKS: usize = 500;
-/// Largest number of hashes in [`crate::v1::StoredNames`].
+/// Largest number of hashes in [`crate::v1::StoredNames`], the list of names for which a node has
+/// measurements or logs.
 pub const MAX_STORED_NAMES: usize = 10_000;
 /// Largest number of routes in [`crate::v1::RecentUsage`].
 pub const MAX_RECENT_ROUTES: usize = 1000;
-/// Number of failed requests in a row that show a broken route. An agent reports no more.
+/// Number of consecutive failed requests after which an HTTP route is considered broken. An agent reports at
+/// most this many failures.
 pub const FAILURE_STREAK: usize = 5;
-/// Time for which the last request of a route counts, in milliseconds.
+/// Time for which the success or failure of a route's last request is remembered, in milliseconds.
 pub const OUTCOME_LIFETIME: u64 = 7 * 24 * HOUR;
 /// Largest number of volumes whose sizes an agent reports.
 pub const MAX_LARGEST_VOLUMES: usize = 3;
@@ -36,22 +39,24 @@ pub const DEPLOYMENT: &str = "deployment";
 /// Kind of a mark for a program that was started again.
 pub const RESTART: &str = "restart";
 
-/// Returns the names by which users find a service or route: its full name, that within its stack, and the
-/// stack.
+/// Returns the names by which users find a service or route, such as `["shop/web", "web", "shop"]`.
 #[must_use]
 pub fn list_names<'a>(stack: &'a str, full_name: &'a str) -> [&'a str; 3] {
     [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name), stack]
 }
 
-/// Returns the hash of a name (FNV-1a). It must stay the same in all versions.
+/// Returns the hash of a name (FNV-1a). Agents and controllers compare these hashes, so the function must
+/// stay the same in all versions.
 #[must_use]
 pub fn hash_name(name: &str) -> u32 {
     name.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 impl ReadableStacks {
-    /// Returns whether the user may read data of a stack that was recorded from the time `origin` on. Data
-    /// from before the stack's creation belongs to an earlier stack with the same name.
+    /// Returns whether the user may read data of a stack whose recording began at the time `origin`.
+    ///
+    /// With `all`, the user may read everything. Otherwise, `created` has the creation time of each readable
+    /// stack. Older data is refused, because it belongs to an earlier stack with the same name.
     #[must_use]
     pub fn allows(&self, stack: &str, origin: u64) -> bool {
         self.all || self.created.get(stack).is_some_and(|created| origin >= *created)
@@ -99,6 +104,7 @@ impl UsageMark {
     /// Describes the mark for people.
     #[must_use]
     pub fn describe(&self) -> String {
+        // Each mark that is not a deployment is a restart. Without a service, it is a restart of the agent.
         match (self.kind.as_str(), self.service.as_str()) {
             (DEPLOYMENT, service) => format!("{service} was deployed"),
             (_, "") if self.count > 1 => format!("the agent started {} times", self.count),
@@ -112,6 +118,7 @@ impl UsageMark {
 /// Formats a number of bytes for people, with about three digits.
 #[must_use]
 pub fn format_size(bytes: u64) -> String {
+    // Each unit is 2 to the power of `bits` bytes. The largest unit that fits is used.
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
         Some((bits, unit)) if bytes >> bits >= 100 => format!("{} {unit}", bytes >> bits),
@@ -130,7 +137,8 @@ pub fn format_micros(micros: u64) -> String {
     }
 }
 
-/// Says that some nodes have not sent their part of `what`. Returns `None` if all have.
+/// Returns a warning that `what` may be incomplete, because `nodes` have not answered. Returns `None` if the
+/// list is empty.
 #[must_use]
 pub fn describe_missing_nodes(nodes: &[String], what: &str) -> Option<String> {
     let subject = match nodes {

@@ -44,7 +44,7 @@ fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), I
     }
 }
 
-/// Checks a client's request, except its target.
+/// Checks a client's request. The caller checks its target, which is the task or node that it is meant for.
 ///
 /// # Errors
 /// If the request is empty or a part of it is invalid.

@@ -117,14 +117,15 @@ pub struct Description {
     pub plural: &'static str,
     /// Other names on the command line.
     pub aliases: &'static [&'static str],
-    /// True if `wharf` lists the objects with another call than `Get`, because not all controllers have the
-    /// kind there.
+    /// True if `wharf` lists the objects with a dedicated call, because not all controllers support the kind
+    /// in the general call `Get`.
     pub has_own_call: bool,
     /// True if `wharf describe` accepts the kind.
     pub has_details: bool,
-    /// Call that removes an object by its name.
+    /// Call that removes an object by its name; `None` if there is no such general call.
     pub remove: Option<RemoveCall>,
-    /// Error of `wharf rm` for a kind that it does not remove.
+    /// If set, `wharf rm` refuses the kind with this message. A command of the kind, such as `wharf network
+    /// rm`, may still use `remove`.
     pub rm_refusal: Option<&'static str>,
 }
 
@@ -168,13 +169,15 @@ impl Description {
         KINDS.iter().copied().find(|kind| is_word(&kind.plural) || kind.aliases.iter().any(is_word))
     }
 
-    /// Returns whether `Get` finds an object of this kind by its name. Many events have the same name.
+    /// Returns whether the call `Get` finds an object of this kind by its name. It does not for events,
+    /// because many have the same name.
     #[must_use]
     pub fn is_found_by_name(&self) -> bool {
         !self.has_own_call && self.kind != Kind::Event
     }
 }
 
+// `kind` is not unique: jobs and services have the same.
 impl PartialEq for Description {
     fn eq(&self, other: &Self) -> bool {
         self.plural == other.plural
@@ -202,7 +205,7 @@ pub struct Page {
     pub empty: &'static str,
     /// Command that lists all objects.
     pub list_command: &'static str,
-    /// Commands for what the page cannot do, each after its purpose.
+    /// Pairs of a purpose and a command line, for actions that the page does not offer.
     pub commands: &'static [(&'static str, &'static str)],
 }
 

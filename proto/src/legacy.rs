@@ -8,6 +8,7 @@ use crate::v1::Service;
 /// not send it.
 pub(crate) fn derive_activity(service: &Service) -> Activity {
     let policy = service.spec.as_ref().and_then(|spec| spec.scale);
+    // A service sleeps when autoscaling has scaled it to zero, and wakes when it is scaled up again.
     let can_sleep = policy.is_some_and(|policy| policy.min == 0 && !policy.suspended);
     match service.desired {
         _ if service.removing => Activity::Stopped,

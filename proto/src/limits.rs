@@ -10,7 +10,7 @@ pub(crate) const MAX_NAME_LENGTH: usize = 63;
 /// Longest name of a single container, a volume or a network, in bytes. Docker's clients generate longer
 /// names than 63 bytes. File names are limited to 255 bytes, and may have a suffix.
 const MAX_LONG_NAME_LENGTH: usize = 200;
-/// Longest such name with a node, in bytes.
+/// Longest name of a single container, a volume or a network with the suffix `@NODE`, in bytes.
 const MAX_STORED_NAME_LENGTH: usize = 220;
 /// Longest single text (an argument, an environment value), in bytes.
 pub(crate) const MAX_TEXT_LENGTH: usize = 128 << 10;
@@ -25,7 +25,7 @@ pub(crate) const MAX_PORT_RANGE: usize = 1000;
 /// Longest duration: a year.
 pub(crate) const MAX_DURATION: Millis = Millis::from_days(366);
 
-/// Fails if a field `is_invalid`.
+/// Returns an error about `field` with this reason if `is_invalid` is true.
 pub(crate) fn reject_if(
     is_invalid: bool,
     field: &str,
@@ -44,8 +44,10 @@ pub(crate) fn check_long_name(field: &str, value: &str) -> Result<(), Invalid> {
     check_name_up_to(MAX_LONG_NAME_LENGTH, field, value)
 }
 
-/// Checks the name in the cluster of a container, volume or network. If users of a node's Docker socket have
-/// created it, the name ends with this node: `data@a2`. Users cannot choose such names.
+/// Checks the name under which the cluster stores a container, volume or network.
+///
+/// If the object was created through the Docker socket of a node, its name ends with that node: `data@a2`.
+/// Users cannot choose such names.
 pub(crate) fn check_stored_name(field: &str, value: &str) -> Result<(), Invalid> {
     let Some((name, node)) = value.split_once(SEPARATOR) else { return check_long_name(field, value) };
     check_long_name(field, name)?;
@@ -90,6 +92,7 @@ pub(crate) fn truncate(mut text: String, max_length: usize) -> String {
     text
 }
 
+/// Checks the number of texts in a list, and each text.
 pub(crate) fn check_texts<'a>(
     field: &str,
     values: impl ExactSizeIterator<Item = &'a String>,

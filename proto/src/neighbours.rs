@@ -22,7 +22,9 @@ pub fn is_valid_ticket(key: &[u8], reader: &str, blob: &ImageBlob, ticket: &[u8]
     hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &encode_claim(reader, blob), ticket).is_ok()
 }
 
-/// Puts the length before each part, so that no text can move from one part to the next.
+/// Returns the bytes that a ticket signs: the reader, the image's name, the digest that this name refers to
+/// (`target`), and the blob's digest. Each part begins with its length, so that different parts cannot give
+/// the same bytes.
 fn encode_claim(reader: &str, blob: &ImageBlob) -> Vec<u8> {
     let parts = [reader, blob.image.as_str(), blob.target.as_str(), blob.digest.as_str()];
     parts.map(|part| format!("{}:{part}", part.len())).concat().into_bytes()

@@ -4,12 +4,13 @@
 //! are nearly all that the leader sends. Their neighbouring entries differ only in a few numbers, such as the
 //! id, the node and the address. So packing has three steps:
 //!
-//! 1. Consecutive entries that are equal apart from these numbers form a *run*, which has the common part once.
+//! 1. Consecutive entries that are equal apart from these numbers form a *run*, which has the common part
+//!    once.
 //! 2. Each kind of number is a *column* of the run, with the difference from the previous entry.
 //! 3. All runs are compressed with DEFLATE, into the field `packed` of the update.
 //!
-//! A task then takes about 4 bytes instead of 45. After [`unpack`], an update has its plain lists again, so the
-//! rest of the agent knows nothing of this.
+//! A task then takes about 4 bytes instead of 45. After [`unpack`], an update has its plain lists again, so
+//! the rest of the agent knows nothing of this.
 
 mod peers;
 mod tasks;
@@ -24,7 +25,8 @@ use wharf_cluster::ids::TaskId;
 use crate::v1::{NetworkNews, PackedNetworkLists};
 pub use tasks::{TaskChanges, TaskRow};
 
-/// Smallest number of tasks and peers for which packing saves more than the compressor's start costs.
+/// Smallest number of tasks and peers (the other nodes of a network) that is packed. For fewer, setting up
+/// the compressor costs more than packing saves.
 const MIN_ENTRIES: usize = 8;
 /// Largest size of the runs after decompression. It equals the limit of a session's messages.
 const MAX_UNPACKED_BYTES: u64 = 64 << 20;
@@ -62,6 +64,7 @@ pub fn unpack(update: &mut NetworkNews) -> Result<(), InvalidPacking> {
     let mut encoded = Vec::new();
     let mut decoder = DeflateDecoder::new(&*packed).take(MAX_UNPACKED_BYTES + 1);
     decoder.read_to_end(&mut encoded).map_err(|_| InvalidPacking)?;
+    // The limit is one byte above the maximum, so reaching it means that the data is too large.
     if decoder.limit() == 0 {
         return Err(InvalidPacking);
     }
@@ -71,10 +74,16 @@ pub fn unpack(update: &mut NetworkNews) -> Result<(), InvalidPacking> {
     lists.peer_runs.iter().try_for_each(|run| peers::expand_run(run, update))
 }
 
-/// Returns a column: the difference of each value from the previous value, which is 0 for the first entry.
+/// Returns a column: the difference of each value from the previous one, beginning at 0. For example, 100,
+/// 101, 99 becomes 100, 1, -2.
 fn write_column(values: impl Iterator<Item = u64>) -> Vec<i64> {
     let mut previous = 0;
-    values.map(|value| value.wrapping_sub(std::mem::replace(&mut previous, value)).cast_signed()).collect()
+    let differences = values.map(|value| {
+        let difference = value.wrapping_sub(previous).cast_signed();
+        previous = value;
+        difference
+    });
+    differences.collect()
 }
 
 /// Returns the values of a column.

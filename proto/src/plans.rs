@@ -18,11 +18,12 @@ pub fn has_changes(plan: &PlanStackResponse) -> bool {
 
 impl Service {
     /// Returns whether the tasks of the current template have no node only because they wait for another
-    /// service. The cluster keeps this reason for a moment after the end of the wait.
+    /// service. This remains true for a moment after the wait has ended.
     #[must_use]
     pub fn is_wait(&self) -> bool {
         self.awaits_dependency
-            || self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
+            // Older controllers do not set the flag, so only the text of the reason shows the wait.
+|| self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
     }
 }
 
@@ -34,8 +35,12 @@ impl PlannedFailure {
     }
 }
 
-/// Adds notes about services that are created or updated. `completing_services` are the services that are
-/// done when their program ends with code 0, although their file does not say so.
+/// Adds notes to a plan about the services that it creates or updates. A service gets a note if:
+///
+/// * it mounts the cluster's Docker socket without a label that limits its role
+/// * its restart condition changes to `any`
+/// * it is not restarted after exit code 0, although its Compose file does not say so; `completing_services`
+///   names these services
 pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_services: &[String]) {
     let changed = plan.changes.iter().filter(|change| matches!(change.action.as_str(), "create" | "update"));
     let mut notes = Vec::new();
@@ -55,8 +60,13 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
             );
         }
         let policy = service.template.as_ref().and_then(|template| template.restart.as_ref());
-        if policy.is_some_and(|policy| policy.condition == RestartCondition::Any.keyword()) {
-            if change.differences.iter().any(|line| line.starts_with("deploy.restart_policy.condition:")) {
+        let always_restarts =
+            policy.is_some_and(|policy| policy.condition == RestartCondition::Any.keyword());
+        if always_restarts {
+            // Each difference is a line of the form `SETTING: OLD -> NEW`.
+            let has_new_condition =
+                change.differences.iter().any(|line| line.starts_with("deploy.restart_policy.condition:"));
+            if has_new_condition {
                 add_note(
                     "it now also restarts after exit code 0, which is the default once any service has Swarm's keys in \
                      deploy, such as replicas or placement; for a set-up container, set restart: on-failure",

@@ -1,9 +1,10 @@
 //! Listings of the files of a Compose project, such as `./nginx.conf`, which the client uploads so that nodes
 //! can mount them.
 //!
-//! A listing is a sorted list of files, directories and links. The content of a file is split into chunks,
-//! which are identified by their digests and sent separately. This module has the limits, the validation of
-//! untrusted listings, and the code that writes a listing to disk.
+//! A listing is a list of files, directories and links, sorted by their relative paths. Its first entry is
+//! the root, whose path is empty. The content of a file is split into chunks, which are identified by their
+//! digests and sent separately. This module has the limits, the validation of untrusted listings, and the
+//! code that writes a listing to disk.
 
 use crate::{
     Invalid,
@@ -13,7 +14,7 @@ use crate::{
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, DirBuilder, Permissions},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
@@ -22,22 +23,24 @@ use std::{
 
 /// Size of each chunk of a file except the last.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// Largest size of the chunks in one message, and so in one entry of the log.
+/// Largest total size of the chunks in one message, and so in one entry of the Raft log.
 pub const MAX_BATCH_BYTES: usize = 512 << 10;
 /// Largest number of chunks in one message.
 pub const MAX_BATCH_CHUNKS: usize = 1024;
 /// Largest size of all files of a project.
 pub const MAX_PROJECT_BYTES: u64 = 20 << 20;
-/// Largest number of files, directories and links in a project. A listing has room for the directories that
-/// lead to them.
+/// Largest number of files, directories and links in a project. It is below the limit for the entries of a
+/// listing, which leaves room for the parent directories that are added.
 pub const MAX_PROJECT_ENTRIES: usize = 4000;
 /// Largest size of the files of a mount.
 pub const MAX_MOUNT_BYTES: u64 = 10 << 20;
 /// Largest number of files, directories and links in a mount.
 pub const MAX_MOUNT_ENTRIES: usize = 2000;
-/// Parent of the fictitious root directories of projects that were not uploaded from a client's directory.
+/// A project that was not uploaded from a client's directory has no path of its own. It gets the fictitious
+/// path `RELOCATED_ROOTS/STACK`.
 pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
-/// Name of the file or directory that containers see, in the volume of a project's directory.
+/// A writable path of a project, such as `./data`, is kept in a volume. This is the name, within that volume,
+/// of the file or directory that containers see.
 pub const CONTENT_NAME: &str = "content";
 /// Name of the directory next to [`CONTENT_NAME`] for conflicts: it holds the project's version of each file
 /// that a container has also changed.
@@ -45,9 +48,10 @@ pub const CONFLICTS_NAME: &str = "conflicts";
 /// Suffixes of the journal files that SQLite keeps beside a database. They are only valid together with that
 /// database file.
 pub const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
-/// Permissions that are kept. Set-id bits would be the permissions of another user on the node.
+/// Permission bits that are kept. Set-id bits are dropped, because they would grant the rights of another
+/// user on the node.
 pub const MODE_MASK: u32 = 0o777;
-/// Mode of a directory that only leads to others.
+/// Mode of a parent directory that is added to a listing.
 const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
 /// Largest size of an encoded listing.
 const MAX_LISTING_BYTES: usize = 1 << 20;
@@ -58,7 +62,7 @@ pub fn digest_chunk(chunk: &[u8]) -> String {
     hex::encode(Sha256::digest(chunk))
 }
 
-/// Returns whether a text can be a digest or a version, and so the name of a file.
+/// Returns whether a text has the form of a digest or a version, which makes it safe as a file name.
 #[must_use]
 pub fn is_id(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -106,7 +110,7 @@ fn find_parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-/// Returns the id that Linux has chosen at its start, which no other machine has.
+/// Returns the random id that Linux has chosen at boot, which no other machine has.
 #[must_use]
 pub fn read_boot_id() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
@@ -137,24 +141,40 @@ impl ProjectEntry {
         if self.path.is_empty() { root.to_owned() } else { root.join(&self.path) }
     }
 
+    /// Checks one entry. The error is a phrase that follows the entry's path in a message.
     fn check(&self) -> Result<(), &'static str> {
         let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('\0');
-        let size = if self.kind() == Kind::File { self.size } else { 0 };
         if !self.path.is_empty() && !self.path.split('/').all(is_name) {
             Err("is no relative path without ..")
         } else if self.path.split('/').any(is_git_directory) {
             Err("belongs to Git's own directory, which a project cannot contain")
         } else if Kind::try_from(self.kind).is_err() || self.mode > MODE_MASK {
             Err("has an unknown kind or mode")
-        } else if self.size != size
-            || self.chunks.len() as u64 != size.div_ceil(CHUNK_BYTES as u64)
-            || !self.chunks.iter().all(|digest| is_id(digest))
-        {
+        } else if !self.has_valid_chunks() {
             Err("has chunks that do not match its size")
-        } else if (self.kind() == Kind::Link) == self.link.is_empty() || self.link.contains('\0') {
+        } else if !self.has_valid_link_target() {
             Err("has an invalid target")
         } else {
             Ok(())
+        }
+    }
+
+    /// Returns whether a file has one digest for each chunk of its size. Other entries must have no size and
+    /// no chunks.
+    fn has_valid_chunks(&self) -> bool {
+        if self.kind() != Kind::File {
+            return self.size == 0 && self.chunks.is_empty();
+        }
+        self.chunks.len() as u64 == self.size.div_ceil(CHUNK_BYTES as u64)
+            && self.chunks.iter().all(|digest| is_id(digest))
+    }
+
+    /// Returns whether a link has a target. Other entries must have none.
+    fn has_valid_link_target(&self) -> bool {
+        if self.kind() == Kind::Link {
+            !self.link.is_empty() && !self.link.contains('\0')
+        } else {
+            self.link.is_empty()
         }
     }
 }
@@ -171,10 +191,11 @@ impl ProjectListing {
         let mut parents: Vec<String> = by_path.keys().map(|path| find_parent(path).to_owned()).collect();
         parents.push(String::new());
         while let Some(path) = parents.pop() {
-            by_path.entry(path).or_insert_with_key(|path| {
-                parents.push(find_parent(path).to_owned());
-                ProjectEntry::directory(path.clone(), DEFAULT_DIRECTORY_MODE)
-            });
+            if let Entry::Vacant(missing) = by_path.entry(path) {
+                let path = missing.key().clone();
+                parents.push(find_parent(&path).to_owned());
+                missing.insert(ProjectEntry::directory(path, DEFAULT_DIRECTORY_MODE));
+            }
         }
         // Drop the entries whose parent is not a directory. Parents are sorted before their content.
         let mut directories = BTreeSet::new();
@@ -185,11 +206,12 @@ impl ProjectListing {
             }
             is_reached
         });
+        // Only the listing of a whole project has a `layout`, which the caller adds.
         ProjectListing { entries: by_path.into_values().collect(), layout: None }
     }
 
-    /// Checks the limits, and that no entry leads out of the listing: each is in one of its directories, and
-    /// never below a link.
+    /// Checks the limits, and that writing the listing cannot leave its root: the parent of each entry must
+    /// be a directory of the listing, and never a link.
     ///
     /// # Errors
     /// If the listing is invalid.
@@ -225,7 +247,8 @@ impl ProjectListing {
         )
     }
 
-    /// Returns whether this is a directory without other files than the placeholders that make Git keep it.
+    /// Returns whether the listing has nothing but directories and files that are usually not content: those
+    /// that make Git keep an empty directory, `.DS_Store`, and READMEs.
     #[must_use]
     pub fn has_only_placeholders(&self) -> bool {
         let is_placeholder = |path: &str| {
@@ -236,19 +259,21 @@ impl ProjectListing {
         self.entries.iter().all(|entry| entry.kind() == Kind::Directory || is_placeholder(&entry.path))
     }
 
-    /// Returns the digest and the size of each chunk, as often as files have it.
+    /// Returns the digest and the size of each chunk of each file. A chunk that occurs several times is
+    /// repeated.
     pub fn chunks(&self) -> impl Iterator<Item = (&str, usize)> {
         self.entries.iter().flat_map(|entry| {
             let size = usize::try_from(entry.size).unwrap_or(usize::MAX);
             let chunks = entry.chunks.iter().enumerate();
             chunks.map(move |(number, digest)| {
-                (digest.as_str(), size.saturating_sub(number * CHUNK_BYTES).min(CHUNK_BYTES))
+                let remaining_bytes = size.saturating_sub(number * CHUNK_BYTES);
+                (digest.as_str(), remaining_bytes.min(CHUNK_BYTES))
             })
         })
     }
 
-    /// Creates the entries of a checked listing at `root`, which must not exist. `create_file` gets the
-    /// number of an entry, and creates its file with its mode.
+    /// Creates the entries of a checked listing at `root`, which must not exist. For each file, `create_file`
+    /// is called with the entry's index, the entry and its path, and must create the file with its mode.
     ///
     /// # Errors
     /// If an entry exists already, or cannot be created.
@@ -265,9 +290,11 @@ impl ProjectListing {
                 Kind::Link => symlink(&entry.link, &path)?,
             }
         }
-        // The modes come last, because they may forbid writing.
-        let mut directories = self.entries.iter().rev().filter(|entry| entry.kind() == Kind::Directory);
-        directories
-            .try_for_each(|entry| fs::set_permissions(entry.locate(root), Permissions::from_mode(entry.mode)))
+        // The modes of directories are set last, and children first, because a mode may forbid access to the
+        // content.
+        for entry in self.entries.iter().rev().filter(|entry| entry.kind() == Kind::Directory) {
+            fs::set_permissions(entry.locate(root), Permissions::from_mode(entry.mode))?;
+        }
+        Ok(())
     }
 }

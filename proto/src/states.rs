@@ -1,4 +1,5 @@
-//! Parses the states that messages contain as text.
+//! Typed accessors for the messages of tasks, services, nodes and other objects. Most of them parse a state
+//! that the message contains as text.
 //!
 //! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can
 //! still show it.
@@ -31,7 +32,7 @@ impl v1::Task {
         NodeState::from_keyword(&self.node_state)
     }
 
-    /// Returns whether the task is starting or running, so that it has a container.
+    /// Returns whether the task's state is `starting` or `running`.
     #[must_use]
     pub fn is_starting_or_running(&self) -> bool {
         matches!(self.state(), Some(TaskState::Starting | TaskState::Running))
@@ -74,26 +75,34 @@ impl v1::Service {
         if !self.activity.is_empty() {
             return Activity::from_keyword(&self.activity);
         }
+        // Older controllers do not send the activity, so it is derived from the numbers of tasks.
         Some(crate::legacy::derive_activity(self))
     }
 
-    /// Returns whether the tasks of the service are to complete.
+    /// Returns whether the service is a job (`replicated-job` or `global-job`), whose tasks run to
+    /// completion.
     #[must_use]
     pub fn is_job(&self) -> bool {
         self.mode.ends_with("-job")
     }
 
-    /// Returns whether a version of the template differs from the current one at most in its placement.
+    /// Returns whether a version of the template is the current one, or differs from it only in its
+    /// placement. Returns false for an earlier version that is no longer in the history.
     #[must_use]
     pub fn is_equivalent_version(&self, version: u64) -> bool {
-        let template = |version: u64| {
+        let without_placement = |version: u64| {
             let entry = self.history.iter().find(|entry| entry.version == version)?;
             Some(v1::TaskTemplate { placement: None, ..entry.template.clone()? })
         };
-        version == self.template || template(version).is_some_and(|old| Some(old) == template(self.template))
+        if version == self.template {
+            return true;
+        }
+        let Some(earlier) = without_placement(version) else { return false };
+        without_placement(self.template) == Some(earlier)
     }
 
-    /// Returns the names of the parameters, if the service is a job that has some.
+    /// Returns the names of a job's parameters: the environment variables that a user sets for each run. The
+    /// list is empty for other services.
     #[must_use]
     pub fn parameters(&self) -> &[String] {
         self.spec.as_ref().map(|spec| spec.parameters.as_slice()).unwrap_or_default()
@@ -113,7 +122,8 @@ impl v1::Service {
 }
 
 impl v1::JobRun {
-    /// Returns the id of the task whose log explains the result, or an empty text.
+    /// Returns the id of the run's last task, whose log explains the result, or an empty text if no task is
+    /// left. Controllers below feature level 6 do not send the last task, so the first task is returned then.
     #[must_use]
     pub fn find_task_with_log(&self) -> &str {
         self.last_task.as_ref().unwrap_or(&self.task)

@@ -29,6 +29,7 @@ pub fn format_due(millis: u64) -> String {
     if millis <= now_millis() { "now".to_owned() } else { format_distance(millis) }
 }
 
+/// Formats a duration in the largest unit of which it has at least two: `119s`, `2m`, `47h`, `2d`.
 fn format_span(millis: u64) -> String {
     let seconds = millis / 1000;
     match seconds {

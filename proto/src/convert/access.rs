@@ -1,4 +1,10 @@
-//! Conversion of accounts, groups, permits and quotas.
+//! Converts access records between messages and the model. A record is one of:
+//!
+//! * an account: a user, a token, or a *login*, which an identity provider has authenticated
+//! * a group, whose roles apply to its accounts
+//! * a permit: exceptions that an admin has made for some stacks
+//! * a quota: limits for the sum of some stacks
+//! * an identity provider
 
 use super::{Invalid, keywords::parse_keyword};
 use crate::{
@@ -17,9 +23,11 @@ use wharf_cluster::{
     },
 };
 
-/// Largest number of roles, groups or patterns in a record. Each request reads the lists of its account.
+/// Largest number of roles, groups or patterns in a record. It is small, because each request is checked
+/// against the lists of its account.
 const MAX_LIST_LENGTH: usize = 256;
-/// Longest name of an account in bytes. The account name of a login contains a claim.
+/// Longest name of an account in bytes. It is long, because the name of a login contains a claim of the
+/// provider's identity token.
 const MAX_ACCOUNT_NAME_LENGTH: usize = 320;
 
 /// Parses `account`, `group`, `permit`, `quota` or `provider`.
@@ -56,8 +64,8 @@ pub(super) fn format_all<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec
     items.into_iter().map(|item| item.to_string()).collect()
 }
 
-/// Checks the name of a record, and returns its content. An account's secret has an empty hash if the stored
-/// one is to stay.
+/// Checks the name of a record, and returns its content. If the hash of an account's secret is empty, it
+/// stays empty in the result, and tells the caller to keep the stored secret.
 ///
 /// # Errors
 /// When a field is invalid.
@@ -67,6 +75,7 @@ pub fn convert_access_record(record: &v1::AccessRecord) -> Result<AccessValue, I
         .value
         .as_ref()
         .ok_or_else(|| Invalid::new("value", "is missing, or not supported by this controller"))?;
+    // The names of accounts and permits have their own rules, which are checked below.
     if !matches!(value, Value::Account(_) | Value::Permit(_)) {
         limits::check_name("name", name)?;
     }
@@ -78,9 +87,11 @@ pub fn convert_access_record(record: &v1::AccessRecord) -> Result<AccessValue, I
             let allowed = parse_list("allowed", &permit.allowed, |entry| {
                 Privilege::check_entry(entry).map(|()| entry.to_owned())
             })?;
+            // The name of a permit is the pattern of the stacks to which it applies.
             let stacks = name.parse().map_err(|reason| Invalid::new("name", reason))?;
             AccessValue::Permit(Permit { stacks, allowed: allowed.into_iter().collect() })
         }
+        // `usage` is only set in responses.
         Value::Quota(v1::Quota { stacks, nano_cpus, memory, tasks, ports, usage: _ }) => {
             reject_if(stacks.is_empty(), "stacks", "must not be empty")?;
             let stacks = parse_list("stacks", stacks, str::parse)?;
@@ -105,19 +116,7 @@ fn convert_account(name: &str, account: &v1::Account) -> Result<Account, Invalid
         return Err(Invalid::new("secret.hash", "must be 64 hexadecimal digits"));
     }
     let kind = parse_keyword("kind", &account.kind)?;
-    // Only the names of logins have a colon, so that no provider can name a user.
-    let is_valid = match kind {
-        AccountKind::Login => name.split_once(':').is_some_and(|(provider, _)| provider == account.provider),
-        AccountKind::User | AccountKind::Token => {
-            limits::check_name("name", &name.replace(['@', '+'], "-")).map_err(|_| {
-                Invalid::new("name", format!("{name:.80?} must have 1 to 63 letters, digits or the signs - _ . @ +, and start with a letter or digit"))
-            })?;
-            account.provider.is_empty()
-        }
-    };
-    if !is_valid || name.len() > MAX_ACCOUNT_NAME_LENGTH || name.contains(char::is_control) {
-        return Err(Invalid::new("name", "only logins have a provider, and their names are PROVIDER:NAME"));
-    }
+    check_account_name(name, kind, &account.provider)?;
     let secret = account.secret.as_ref();
     Ok(Account {
         id: account.id.as_str().into(),
@@ -135,7 +134,29 @@ fn convert_account(name: &str, account: &v1::Account) -> Result<Account, Invalid
     })
 }
 
-/// Converts a record without the hash of its secret.
+/// Checks the name of an account, and that the account has a provider only if it is a login.
+///
+/// The name of a login is `PROVIDER:NAME`. Other names cannot contain a colon, so a provider cannot create a
+/// login with the name of a user or token.
+fn check_account_name(name: &str, kind: AccountKind, provider: &str) -> Result<(), Invalid> {
+    let has_right_provider = match kind {
+        AccountKind::Login => name.split_once(':').is_some_and(|(prefix, _)| prefix == provider),
+        AccountKind::User | AccountKind::Token => {
+            // Unlike other names, these may contain `@` and `+`, so both are replaced for the check.
+            limits::check_name("name", &name.replace(['@', '+'], "-")).map_err(|_| {
+                Invalid::new("name", format!("{name:.80?} must have 1 to 63 letters, digits or the signs - _ . @ +, and start with a letter or digit"))
+            })?;
+            provider.is_empty()
+        }
+    };
+    if !has_right_provider || name.len() > MAX_ACCOUNT_NAME_LENGTH || name.contains(char::is_control) {
+        return Err(Invalid::new("name", "only logins have a provider, and their names are PROVIDER:NAME"));
+    }
+    Ok(())
+}
+
+/// Converts a record without the hash of its secret. The fields `locked_out` and `usage` are not part of the
+/// record; the controller fills them in from its state.
 impl From<&AccessRecord> for v1::AccessRecord {
     fn from(record: &AccessRecord) -> Self {
         let value = match &record.value {

@@ -1,4 +1,7 @@
-//! Conversion of the limits of published ports to source addresses.
+//! Converts the rules that say which client addresses may connect to a service's published ports.
+//!
+//! A rule has *targets*, a range of the container's ports, and *sources*, the addresses that may connect to
+//! the published ports which lead to these targets.
 
 use super::Invalid;
 use crate::v1;

@@ -1,4 +1,7 @@
-//! Conversion of the settings and results of backups of volumes.
+//! Converts the settings and results of volume backups.
+//!
+//! Backups are stored in a *repository*. A volume's policy either names its own repository, with the secrets
+//! for it, or uses the repository of the cluster.
 
 use super::{Invalid, check_file_name, keywords::parse_keyword, service::convert_schedule};
 use crate::limits::reject_if;
@@ -19,7 +22,8 @@ impl TryFrom<v1::BackupPolicy> for BackupPolicy {
 
     fn try_from(message: v1::BackupPolicy) -> Result<Self, Invalid> {
         let v1::BackupPolicy { repository, secrets, schedule, keep, programs } = message;
-        // Without both, the backups go to the cluster's repository.
+        // A policy with neither a repository nor secrets uses the cluster's repository, and needs no checks
+        // here.
         if !repository.is_empty() || !secrets.is_empty() {
             check_location(&repository)?;
             check_keys("secrets", secrets.keys(), &REPOSITORY_SECRETS)?;
@@ -41,13 +45,14 @@ impl TryFrom<v1::BackupPolicy> for BackupPolicy {
 /// When a field is invalid.
 pub fn convert_cluster_repository(message: &v1::NewClusterRepository) -> Result<BackupPolicy, Invalid> {
     check_location(&message.repository)?;
-    // The first purpose is the password, which stays with the client.
+    // `[1..]` excludes the key `password`, because the repository's password stays with the client.
     check_keys("credentials", message.credentials.keys(), &REPOSITORY_SECRETS[1..])?;
     let is_too_large = message.credentials.values().any(|content| content.len() > MAX_CREDENTIAL_BYTES);
     reject_if(is_too_large, "credentials", "each may have at most 64 KiB")?;
     reject_if(message.schedule.is_none(), "schedule", "is missing")?;
     let schedule = message.schedule.clone();
     let keep = message.keep.clone();
+    // The repository is added after this conversion, which would demand a password secret for it.
     let rules = BackupPolicy::try_from(v1::BackupPolicy { schedule, keep, ..v1::BackupPolicy::default() })?;
     Ok(BackupPolicy { repository: message.repository.clone(), ..rules })
 }
@@ -70,7 +75,8 @@ fn check_keys<'a>(
     }
 }
 
-/// Parses the treatment of programs during a copy. Returns `None` for an empty text.
+/// Parses what happens to the processes that use a volume while it is copied: they are paused, stopped, or
+/// keep running. Returns `None` for an empty text.
 ///
 /// # Errors
 /// When the keyword is unknown.

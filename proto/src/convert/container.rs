@@ -6,6 +6,7 @@ use crate::{
     limits::{self, reject_if},
     project, v1,
 };
+use std::collections::BTreeMap;
 use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
@@ -24,12 +25,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
         // the keywords that remain.
         let shared_namespaces = namespaces::take_service_references(&mut message)?;
         let mounts = message.mounts.into_iter().map(convert_mount).collect::<Result<Vec<_>, _>>()?;
-        for (target, version) in &message.initial_files {
-            let is_bound =
-                |mount: &Mount| mount.target == *target && matches!(mount.kind, MountKind::Bind { .. });
-            let is_valid = project::is_id(version) && mounts.iter().any(is_bound);
-            reject_if(!is_valid, "initial_files", "needs the target of a bind mount, and a version")?;
-        }
+        check_initial_files(&message.initial_files, &mounts)?;
         let ports = message.ports.into_iter().map(convert_port).collect::<Result<Vec<_>, _>>()?;
         Ok(ContainerSpec {
             image: message.image,
@@ -87,6 +83,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             exec_in: message.exec_in,
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
+            // Only controllers set these two fields, so a spec in a message does not have them.
             socket_account: None,
             joins_ingress: false,
             initial_files: message.initial_files,
@@ -94,24 +91,34 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     }
 }
 
-/// Checks that a container has an image, or that it is a command in the container of a service. Such a
-/// command has no image, so that agents which do not know `exec_in` reject it.
+/// Checks `initial_files`, which maps the target of a bind mount to a version of the uploaded files of the
+/// Compose project. A node that lacks the mount's source creates it from these files.
+fn check_initial_files(initial_files: &BTreeMap<String, String>, mounts: &[Mount]) -> Result<(), Invalid> {
+    for (target, version) in initial_files {
+        let is_bind_mount_at_target =
+            |mount: &Mount| mount.target == *target && matches!(mount.kind, MountKind::Bind { .. });
+        let is_valid = project::is_id(version) && mounts.iter().any(is_bind_mount_at_target);
+        reject_if(!is_valid, "initial_files", "needs the target of a bind mount, and a version")?;
+    }
+    Ok(())
+}
+
+/// Checks that a spec has either an image or `exec_in`.
+///
+/// With `exec_in`, the task runs a command in the container of that service, and has no container of its own.
+/// Such a spec must have no image, so that agents which do not know `exec_in` reject it.
 fn check_image(message: &v1::ContainerSpec) -> Result<(), Invalid> {
     let Some(service) = &message.exec_in else {
-        return if message.image.is_empty() {
-            Err(Invalid::new("image", "must not be empty"))
-        } else {
-            Ok(())
-        };
+        return reject_if(message.image.is_empty(), "image", "must not be empty");
     };
     limits::check_name("exec_in", service)?;
     let has_command = message.command.as_ref().is_some_and(|command| !command.items.is_empty());
-    let has_own_parts = !message.image.is_empty()
+    let has_container_settings = !message.image.is_empty()
         || !message.mounts.is_empty()
         || !message.ports.is_empty()
         || !message.networks.is_empty()
         || message.lifecycle.is_some();
-    if has_own_parts || !has_command {
+    if has_container_settings || !has_command {
         let reason = "needs a command, and cannot have an image, volumes, ports, networks or a lifecycle";
         return Err(Invalid::new("exec_in", reason));
     }
@@ -254,7 +261,7 @@ pub fn convert_extra_hosts(entries: Vec<v1::HostEntry>) -> Result<Vec<(String, S
     Ok(entries.into_iter().map(|entry| (entry.name, entry.address)).collect())
 }
 
-/// Checks a MAC address of a single interface (not a group) and converts it to lower case.
+/// Checks a unicast MAC address and converts it to lower case.
 ///
 /// # Errors
 /// When it is not such an address.
@@ -269,7 +276,7 @@ pub fn parse_mac_address(text: &str) -> Result<String, Invalid> {
     };
     let octets: Option<Vec<u8>> = pairs.iter().map(octet).collect();
     match octets.as_deref() {
-        // The lowest bit of the first byte marks the address of a group.
+        // The lowest bit of the first byte marks a multicast address.
         Some([first, _, _, _, _, _]) if first & 1 == 0 => Ok(text.to_ascii_lowercase()),
         _ => {
             let reason =
@@ -312,12 +319,14 @@ fn convert_mount(message: v1::Mount) -> Result<Mount, Invalid> {
             }
             MountKind::Volume { name: volume.name, nocopy: volume.nocopy, subpath: volume.subpath }
         }
+        // A read-only path of the Compose project, whose files the client has uploaded.
         Kind::Project(v1::ProjectMount { source, version }) => {
             limits::check_text("volumes.source", &source)?;
             let is_valid = message.read_only && project::is_id(&version);
             reject_if(!is_valid, "volumes", "files of the project are read-only, and need a version")?;
             MountKind::Project { source, version }
         }
+        // A writable path of the Compose project, which is kept in a volume.
         Kind::Directory(directory) => MountKind::Directory(volumes::convert_directory_mount(directory)?),
         Kind::Tmpfs(tmpfs) => {
             limits::check_texts("tmpfs.options", tmpfs.options.iter())?;
@@ -389,6 +398,7 @@ pub fn convert_port(message: v1::Port) -> Result<Port, Invalid> {
         host_ip: message.host_ip,
         protocol: parse_keyword("ports.protocol", &message.protocol)?,
         mode: parse_keyword("ports.mode", &message.mode)?,
+        // Without `published`, a free port is chosen from the range `among`.
         published_range: message.among.map(published_range).transpose()?,
     })
 }
@@ -412,6 +422,7 @@ impl From<&Port> for v1::Port {
 fn convert_health_check(message: v1::HealthCheck) -> Result<HealthCheck, Invalid> {
     limits::check_texts("healthcheck.test", message.test.iter())?;
     let mut words = message.test.into_iter();
+    // Matches the first word, and the number of words after it.
     let test = match (words.next().as_deref(), words.len()) {
         (None, _) => HealthTest::Image,
         (Some("NONE"), 0) => HealthTest::Disabled,
@@ -422,7 +433,8 @@ fn convert_health_check(message: v1::HealthCheck) -> Result<HealthCheck, Invalid
             return Err(Invalid::new("healthcheck.test", reason));
         }
     };
-    // For the image's check, 0 means the image's value.
+    // If the image's check is used, 0 means "as in the image", so it is kept. A disabled check needs no
+    // intervals.
     let is_from_image = test == HealthTest::Image;
     let allows_zero = is_from_image || test == HealthTest::Disabled;
     let check_interval = |field: &str, value: u64| match limits::check_duration(field, value)? {

@@ -34,8 +34,8 @@ pub fn check_container_request(request: &v1::CreateContainerRequest) -> Result<(
         check_container_name(&request.name)?;
     }
     check_labels(&request.labels)?;
-    // `beside` names containers that must be on the same node. `near` is a label of containers that should
-    // be.
+    // `beside` names containers that must be on the same node as the new one. `near` is only a preference:
+    // the label of containers whose node the new one should share.
     limits::check_texts("beside", request.beside.iter())?;
     limits::check_text("near", &request.near)?;
     if !request.near.is_empty() && !request.near.contains('=') {

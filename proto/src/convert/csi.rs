@@ -48,7 +48,8 @@ impl TryFrom<v1::CsiPlugin> for CsiPlugin {
             topology: message.topology,
             max_volumes: message.max_volumes,
         };
-        // A faulty driver must not make the description of its whole node invalid.
+        // An error here would reject the description of the whole node. So an oversized answer of the driver
+        // is dropped, and reported as the plugin's problem.
         if plugin.node_id.len() + count_bytes(&plugin.topology) > MAX_ANSWER_SIZE {
             plugin.node_id = String::new();
             plugin.topology = BTreeMap::new();
@@ -99,18 +100,11 @@ impl TryFrom<v1::CsiSpec> for CsiSpec {
         message.secrets.values().try_for_each(|name| check_file_name(FileKind::Secret, name))?;
         let required_bytes = message.required_bytes;
         let limit_bytes = message.limit_bytes;
+        // CSI sends sizes as signed numbers. A limit of 0 means no limit.
         reject_if(i64::try_from(required_bytes.max(limit_bytes)).is_err(), "capacity_range", "is too large")?;
         if limit_bytes > 0 && limit_bytes < required_bytes {
             return Err(Invalid::new("capacity_range", "limit_bytes is less than required_bytes"));
         }
-        let convert_topologies = |field, places: Vec<v1::CsiTopology>| {
-            limits::check_count(field, places.len())?;
-            let convert = |place: v1::CsiTopology| {
-                limits::check_texts(field, place.segments.keys())?;
-                limits::check_texts(field, place.segments.values()).map(|()| place.segments)
-            };
-            places.into_iter().map(convert).collect::<Result<Vec<Topology>, Invalid>>()
-        };
         Ok(CsiSpec {
             scope: parse_keyword("scope", &message.scope)?,
             sharing: parse_keyword("sharing", &message.sharing)?,
@@ -125,6 +119,17 @@ impl TryFrom<v1::CsiSpec> for CsiSpec {
             snapshot_options: message.snapshot_options,
         })
     }
+}
+
+/// Converts and checks CSI topologies: places such as `zone=a`, whose entries CSI calls segments.
+fn convert_topologies(field: &str, messages: Vec<v1::CsiTopology>) -> Result<Vec<Topology>, Invalid> {
+    limits::check_count(field, messages.len())?;
+    let checked = messages.into_iter().map(|message| {
+        limits::check_texts(field, message.segments.keys())?;
+        limits::check_texts(field, message.segments.values())?;
+        Ok(message.segments)
+    });
+    checked.collect()
 }
 
 impl From<&CsiSpec> for v1::CsiSpec {
@@ -175,7 +180,7 @@ pub fn convert_csi_reply(reply: v1::CsiReply) -> Result<CsiHandle, CallError> {
         Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => ErrorKind::Permanent,
         Code::NotFound => ErrorKind::NotFound,
         Code::ResourceExhausted => ErrorKind::NoRoom,
-        // This includes missing permissions, which users can grant without a change of the request.
+        // Missing permissions are temporary too: once a user grants them, the same request succeeds.
         _ => ErrorKind::Temporary,
     };
     Err(CallError { kind, message: limits::truncate(error, MAX_MESSAGE_LENGTH) })

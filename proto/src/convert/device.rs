@@ -22,6 +22,8 @@ fn check_device_name(field: &str, name: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Converts a request for one device by `name`, or for `count` devices of a `kind`. The `share` is the
+/// requested part of each device, in thousandths (`WHOLE_DEVICE` is 1000).
 pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<DeviceRequest, Invalid> {
     const FIELD: &str = "devices";
     // In messages, a share of 0 means a whole device.
@@ -32,8 +34,8 @@ pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<Devic
     };
     if !message.name.is_empty() {
         check_device_name(FIELD, &message.name)?;
-        // A request for a share stores names and kinds in one field, and tells them apart by the `=` in a
-        // name.
+        // The model stores a request for a share with one field for the name or the kind, and recognizes a
+        // name by its `=`. A name without `=` would turn into a kind.
         limits::reject_if(
             share < WHOLE_DEVICE && !message.name.contains('='),
             FIELD,
@@ -67,7 +69,7 @@ pub(super) fn convert_node_devices(messages: Vec<v1::NodeDevice>) -> Result<Vec<
         limits::check_count("devices.aliases", message.aliases.len())?;
         let mut names = std::iter::once(&message.name).chain(&message.aliases);
         names.try_for_each(|name| check_device_name("devices", name))?;
-        // 0 means that one task may use the device at a time.
+        // `tasks` is the number of tasks that may use the device at the same time. 0 in a message means 1.
         Ok(NodeDevice { name: message.name, aliases: message.aliases, tasks: message.tasks.max(1) })
     });
     checked.collect()

@@ -68,6 +68,8 @@ pub(super) fn convert_file_uses(messages: Vec<v1::FileUse>) -> Result<Vec<FileUs
         limits::check_text("version", &message.version)?;
         limits::check_text("target", &message.target)?;
         let is_path = message.target.starts_with('/') && message.target.split('/').all(|part| part != "..");
+        // A secret with this special target is not mounted. It holds the encrypted values of the service's
+        // environment variables.
         let is_environment = kind == FileKind::Secret && message.target == ENVIRONMENT_TARGET;
         if !is_path && !is_environment {
             let reason = format!("{:?} must be an absolute path without ..", message.target);

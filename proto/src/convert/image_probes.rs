@@ -18,7 +18,12 @@ const MAX_LABELS: usize = 32;
 const MAX_LABEL_LENGTH: usize = 100;
 
 impl v1::ImageTags {
-    /// Selects the tags of a repository that are in a range, and higher than the tag of `image`.
+    /// Selects, from `all` tags of a repository, the updates for `image`: the tags in `range` that are higher
+    /// than its tag and have the same form, highest first.
+    ///
+    /// The *form* is the way in which a tag is written: `1.2-alpine` and `1.3-alpine` have the same form, and
+    /// `v1.4` has another. `other_form` of the result is the highest version that is newer still but has
+    /// another form, or empty.
     #[must_use]
     pub fn select(range: &VersionRange, image: &str, all: &[String]) -> Self {
         let current = ImageParts::split(image).tag;
@@ -32,7 +37,9 @@ impl v1::ImageTags {
 }
 
 impl v1::ImageVariant {
-    /// Describes an image with the subset of its labels that concern updates.
+    /// Describes the image of one platform. Only Watchtower's labels are kept, because they configure
+    /// updates. `is_native` is false for an architecture that the platform can merely run, such as 386 on
+    /// amd64.
     #[must_use]
     pub fn new(id: String, is_native: bool, created: Option<u64>, labels: &BTreeMap<String, String>) -> Self {
         let shorten = |text: &String| text.chars().take(MAX_LABEL_LENGTH).collect::<String>();

@@ -38,11 +38,13 @@ impl TryFrom<v1::Isolation> for Isolation {
     }
 }
 
-/// Returns `None` for the default profile, which Docker's files and clients name `docker-default`.
+/// Checks the name of an AppArmor profile. Returns `None` for the default profile, which Compose files and
+/// Docker clients name `docker-default`.
 fn convert_apparmor_profile(name: String) -> Result<Option<String>, Invalid> {
     let is_invalid = name.len() > 255 || name.contains(char::is_control);
     reject_if(is_invalid, "security_opt.apparmor", format_args!("is not the name of a profile"))?;
-    Ok(Some(name).filter(|name| !["", "docker-default", APPARMOR_DEFAULT].contains(&name.as_str())))
+    let is_default = ["", "docker-default", APPARMOR_DEFAULT].contains(&name.as_str());
+    Ok(if is_default { None } else { Some(name) })
 }
 
 impl From<&Isolation> for v1::Isolation {

@@ -28,6 +28,7 @@ pub(super) fn take_service_references(message: &mut v1::ContainerSpec) -> Result
                 "a container that uses another one's network cannot have networks or ports of its own";
             return Err(Invalid::new("network_mode", reason));
         }
+        // The container gets no network of its own.
         NetworkMode::None.keyword().clone_into(&mut message.network_mode);
     }
     let mut ipc = None;
@@ -35,7 +36,7 @@ pub(super) fn take_service_references(message: &mut v1::ContainerSpec) -> Result
     if let Some(isolation) = &mut message.isolation {
         ipc = take_service("ipc", &mut isolation.ipc)?;
         pid = take_service("pid", &mut isolation.pid)?;
-        // Unlike the other modes, this one has no keywords. The node's PID namespace has a field of its own.
+        // `pid` can only be a reference to a service, because `pid: host` is sent in the field `host_pid`.
         if !isolation.pid.is_empty() {
             return Err(Invalid::new("pid", format!("{:?} is not {SERVICE_PREFIX}NAME", isolation.pid)));
         }
@@ -64,6 +65,7 @@ pub(super) fn check_namespaces(services: &mut BTreeMap<String, ServiceSpec>) -> 
     let is_global: BTreeMap<String, bool> =
         services.iter().map(|(name, service)| (name.clone(), service.mode.is_global())).collect();
     for (name, service) in services {
+        // `owner` is a service whose namespace this service joins.
         for owner in service.template.container.shared_namespaces.services() {
             let reject = |reason: String| Err(Invalid::new(format!("services.{name}"), reason));
             match is_global.get(owner) {
@@ -72,7 +74,7 @@ pub(super) fn check_namespaces(services: &mut BTreeMap<String, ServiceSpec>) -> 
                         "uses the namespaces of {owner}, which is not a service of this stack"
                     ));
                 }
-                Some(other) if *other != service.mode.is_global() => {
+                Some(is_owner_global) if *is_owner_global != service.mode.is_global() => {
                     return reject(format!("uses the namespaces of {owner}: both or neither must be global"));
                 }
                 Some(_) => {}

@@ -29,6 +29,7 @@ pub fn convert_network_spec(message: v1::NetworkSpec) -> Result<NetworkSpec, Inv
         external: message.external,
         labels: message.labels,
         conf_list: message.conf_list,
+        // `parse_mtu` checks the range, and returns `None` for 0, which means the default.
         mtu: parse_mtu(&message.mtu.to_string()).map_err(|cause| Invalid::new("mtu", cause))?,
     })
 }
@@ -41,7 +42,7 @@ pub fn check_network_name(name: &str) -> Result<(), Invalid> {
     if name.ends_with(' ') {
         return Err(Invalid::new("network", format!("{name:?} must not end with a space")));
     }
-    // No name may start with `_`, so this also rejects a space at the beginning.
+    // Spaces are checked as `_`. No name may start with `_`, so this also rejects a space at the beginning.
     limits::check_long_name("network", &name.replace(' ', "_"))
 }
 

@@ -24,6 +24,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
                 return Err(Invalid::new(field, "is longer than 255 characters"));
             }
         }
+        // `trouble` is the reason why the node cannot run new tasks at present, such as a full disk.
         limits::check_text("trouble", &message.trouble)?;
         limits::check_text("translated_address", &message.translated_address)?;
         limits::check_text("boot_id", &message.boot_id)?;
@@ -54,6 +55,8 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             wireguard_key: message.wireguard_key,
             conf_lists: message.conf_lists,
             trouble: message.trouble,
+            // An unknown cause becomes `None`. Likewise, unparsable entries of `unreached_nodes` and
+            // `routed_subnets` are dropped, and do not invalidate the description.
             trouble_cause: Keyword::from_keyword(&message.trouble_cause),
             addresses: message.addresses,
             devices: device::convert_node_devices(message.devices)?,

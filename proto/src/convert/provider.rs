@@ -1,4 +1,5 @@
-//! Conversion of the providers of logins.
+//! Converts the settings of OpenID Connect identity providers. A provider's *rules* give roles and groups to
+//! a login, depending on the claims in its identity token.
 
 use super::{
     Invalid,

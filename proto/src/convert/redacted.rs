@@ -1,10 +1,12 @@
-//! Descriptions of the messages that contain secrets, tokens, keys or mount options, without these.
+//! Implements `Debug` for the messages that contain secrets, tokens, keys or mount options, so that these
+//! never appear in logs. `build.rs` turns off the generated `Debug` for the same messages.
 
 use std::fmt;
 
 use crate::v1;
 
-/// Implements `Debug` with only the fields that are named.
+/// Implements `Debug` for a message with only the named fields. `settings.keys()` shows the result of that
+/// method in place of the field's value.
 macro_rules! show_only {
     ($message:ident $(, $field:ident $(.$method:ident())?)*) => {
         impl fmt::Debug for v1::$message {

@@ -1,4 +1,7 @@
-//! Checks of registries and their credentials, and the messages about their replicas.
+//! Checks the addresses and credentials of image registries, and converts the messages about their replicas.
+//!
+//! A replicated registry has one *primary*, which serves clients, and *standbys*, which copy it.
+//! `RegistryRoles` records which replica has which role, and each replica reports its state to the leader.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +54,7 @@ pub fn check_login(login: &v1::RegistryLogin) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Converts a replica, which is identified by its address and by the random id of its data (`store`).
 fn parse_replica(field: &str, replica: v1::RegistryReplica) -> Result<RegistryReplica, Invalid> {
     check_registry_host(field, &replica.address)?;
     limits::check_text(field, &replica.store)?;

@@ -33,25 +33,22 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         limits::check_text("posted", &message.posted)?;
         let template: TaskTemplate =
             message.template.ok_or_else(|| Invalid::new("template", "is missing"))?.try_into()?;
+        // Only standalone containers have a lifecycle.
         if template.container.lifecycle.is_some() {
             let reason = "is only possible for single containers, not for services of stacks";
             return Err(Invalid::new("template.container.lifecycle", reason));
         }
-        let convert_update = |field: &str, config: Option<v1::UpdateConfig>| {
-            config.map_or_else(
-                || Ok(UpdateConfig::default()),
-                |config| config.try_into().map_err(|error: Invalid| error.within(field)),
-            )
-        };
         let mode = convert_mode(message.mode)?;
         reject_if(
             mode.is_global() && !template.placement.affinities.is_empty(),
             "template.placement.affinities",
             "are not possible for a global service, which has a task on each node",
         )?;
+        // `declared_by` is the service whose labels declare this job.
         if let Some(service) = &message.declared_by {
             limits::check_name("declared_by", service)?;
         }
+        // With `exec_in`, a task runs a command in the container of another service.
         if template.container.exec_in.is_some() && message.schedule.is_none() {
             return Err(Invalid::new(
                 "template.container.exec_in",
@@ -71,25 +68,39 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
             allowed_sources: parse_allowed_sources(&message.allowed_sources)?,
-            // A run is the service of a single container, as of `wharf run`. Stacks cannot declare runs.
+            // `run` marks the service of a single container, as of `wharf run`, which stacks cannot declare.
             run: None,
+            // The cluster records the author when it accepts the change.
             author: None,
             depends_on: convert_dependencies(message.depends_on)?,
-            // Settings that a client of Docker's API wrote, which it reads again unchanged.
+            // Settings that a client of Docker's API has posted. They are stored so that it reads them back
+            // unchanged.
             docker_settings: message.posted,
             declared_by: message.declared_by,
             image_policy: message.image_policy.map(convert_image_policy).transpose()?,
         };
-        if let Some(canary) = &spec.canary {
-            canary.check(&spec).map_err(|reason| Invalid::new("canary", reason.0))?;
-        }
-        spec.check_scale().map_err(|reason| Invalid::new("scale", reason.0))?;
-        let is_too_large = spec.scale.as_ref().is_some_and(|policy| policy.max > limits::MAX_REPLICAS);
-        if is_too_large {
-            return Err(Invalid::new("scale.max", format!("at most {} are allowed", limits::MAX_REPLICAS)));
-        }
+        check_canary_and_scale(&spec)?;
         Ok(spec)
     }
+}
+
+/// Checks the settings for canary rollouts and autoscaling, which depend on the rest of the spec.
+fn check_canary_and_scale(spec: &ServiceSpec) -> Result<(), Invalid> {
+    if let Some(canary) = &spec.canary {
+        canary.check(spec).map_err(|reason| Invalid::new("canary", reason.0))?;
+    }
+    spec.check_scale().map_err(|reason| Invalid::new("scale", reason.0))?;
+    let is_too_large = spec.scale.as_ref().is_some_and(|policy| policy.max > limits::MAX_REPLICAS);
+    if is_too_large {
+        return Err(Invalid::new("scale.max", format!("at most {} are allowed", limits::MAX_REPLICAS)));
+    }
+    Ok(())
+}
+
+/// Converts the settings of a rollout or rollback. Returns the defaults if there are none.
+fn convert_update(field: &str, message: Option<v1::UpdateConfig>) -> Result<UpdateConfig, Invalid> {
+    let Some(message) = message else { return Ok(UpdateConfig::default()) };
+    UpdateConfig::try_from(message).map_err(|error| error.within(field))
 }
 
 impl TryFrom<v1::Canary> for Canary {
@@ -122,6 +133,8 @@ impl From<&ScalePolicy> for v1::ScalePolicy {
     }
 }
 
+/// Checks the parameters of a job: the names of environment variables that a user sets each time that the job
+/// is run.
 fn convert_parameters(
     names: Vec<String>,
     mode: Mode,
@@ -432,6 +445,7 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
     type Error = Invalid;
 
     fn try_from(message: v1::UpdateConfig) -> Result<Self, Invalid> {
+        // The ratio is in parts per million.
         reject_if(message.max_failure_ppm > 1_000_000, "max_failure_ratio", "must lie between 0 and 1")?;
         let mut config = UpdateConfig {
             parallelism: message.parallelism,
@@ -442,6 +456,8 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             order: parse_keyword("order", &message.order)?,
             chose_default_monitor: false,
         };
+        // A monitoring time that the user has chosen delays the next batch, but the default time does not. So
+        // the model has to record the choice even if it equals the default.
         if message.monitor_chosen {
             config.choose_monitor(config.monitor);
         }

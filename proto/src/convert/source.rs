@@ -1,4 +1,5 @@
-//! Conversion of the settings and deployments of sources.
+//! Converts the settings and deployments of sources. A *source* is a Git repository from which a stack is
+//! deployed automatically, and a *deployment* is one attempt to make the stack run a commit.
 
 use crate::v1;
 use wharf_cluster::ids::Millis;

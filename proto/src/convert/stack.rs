@@ -56,7 +56,8 @@ impl TryFrom<v1::StackSpec> for StackSpec {
             volumes,
             secrets: convert_files(FileKind::Secret, message.secrets)?,
             configs: convert_files(FileKind::Config, message.configs)?,
-            // The leader sets the version.
+            // This is the version of the uploaded Compose project, which the leader sets when it stores the
+            // project.
             project: String::new(),
         })
     }
@@ -76,18 +77,20 @@ fn convert_files(
     checked.collect()
 }
 
-/// Rejects size limits that no node could enforce: volumes that fail over together share a single limit.
+/// Rejects a service whose volumes with a standby (a copy on another node, for a failover) mix limited and
+/// unlimited sizes. These volumes fail over together and share a single limit, so no node could enforce the
+/// mix.
 fn check_standby_sizes(
     services: &BTreeMap<String, ServiceSpec>,
     volumes: &BTreeMap<String, VolumeSpec>,
 ) -> Result<(), Invalid> {
+    let is_limited = |spec: &VolumeSpec| spec.standby.is_some() && spec.size_limit().is_some();
+    let is_unlimited = |spec: &VolumeSpec| spec.standby.is_some() && spec.size_limit().is_none();
     for service in services.values() {
-        let find_standby_volume = |has_limit: bool| {
-            let matches =
-                |spec: &VolumeSpec| spec.standby.is_some() && spec.size_limit().is_some() == has_limit;
-            service.template.container.volume_names().find(|name| volumes.get(*name).is_some_and(matches))
-        };
-        if let Some((limited, unlimited)) = find_standby_volume(true).zip(find_standby_volume(false)) {
+        let container = &service.template.container;
+        let limited = container.volume_names().find(|name| volumes.get(*name).is_some_and(is_limited));
+        let unlimited = container.volume_names().find(|name| volumes.get(*name).is_some_and(is_unlimited));
+        if let (Some(limited), Some(unlimited)) = (limited, unlimited) {
             let reason = format!(
                 "{limited} has a size and {unlimited} has none, but they fail over together and share \
                  their space; give both a size, or neither"
@@ -100,7 +103,8 @@ fn check_standby_sizes(
 
 /// Rejects services that wait for one another, because none of them would ever start.
 fn check_dependencies(services: &BTreeMap<String, ServiceSpec>) -> Result<(), Invalid> {
-    // Services that could start are removed until none is left. The rest is in a cycle, or waits for one.
+    // `waiting` maps each service to its dependencies within the stack. Each round removes the services whose
+    // dependencies have all been removed. What remains is in a cycle, or waits for one.
     let mut waiting: BTreeMap<&str, Vec<&str>> = services
         .iter()
         .map(|(name, service)| {
@@ -124,6 +128,7 @@ fn check_dependencies(services: &BTreeMap<String, ServiceSpec>) -> Result<(), In
     if waiting.is_empty() {
         return Ok(());
     }
+    // Only a few names are listed, to keep the message short.
     let names: Vec<&str> = waiting.keys().take(8).copied().collect();
     Err(Invalid::new("depends_on", format!("services wait for one another: {}", names.join(", "))))
 }
@@ -139,6 +144,7 @@ impl From<&StackSpec> for v1::StackSpec {
             volumes: stack.volumes.iter().map(|(name, volume)| (name.clone(), volume.into())).collect(),
             secrets: to_messages(&stack.secrets),
             configs: to_messages(&stack.configs),
+            // The model has only the version of the Compose project, not its files.
             project: None,
             networks: stack.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
         }

@@ -1,6 +1,11 @@
-//! Conversion of the messages about standbys, which are copies of volumes on other nodes for a failover. The
-//! leader sends each node an order for each unit (the volumes that fail over together), and the node answers
-//! with reports.
+//! Converts the messages about standbys, which are copies of volumes on other nodes for a failover.
+//!
+//! A *unit* is a set of volumes that fail over together. For each unit, the leader sends an *order*, which
+//! names the node that writes to the volumes (`writer`) and the node that keeps the copy (`standby`). The
+//! nodes answer with *reports*. A *leftover* is the copy that remains on a former standby.
+//!
+//! The messages for orders and reports have more fields than the model's types, such as the names of the
+//! volumes. The conversions leave these empty, and the sender fills them in.
 
 use super::Invalid;
 use crate::{limits::reject_if, v1};
@@ -11,7 +16,8 @@ use wharf_cluster::{
     standby::{Leftover, Report},
 };
 
-/// Largest length of a node's error in characters. The leader may replicate it.
+/// Largest length of a node's error in characters. It is limited because the leader may write the error to
+/// the Raft log.
 const MAX_ERROR_CHARS: usize = 500;
 
 impl TryFrom<v1::StandbyPolicy> for StandbyPolicy {
@@ -53,7 +59,7 @@ impl TryFrom<&v1::StandbyOrder> for StandbyOrder {
     type Error = Invalid;
 
     fn try_from(message: &v1::StandbyOrder) -> Result<Self, Invalid> {
-        // Nodes use the id and the names in paths.
+        // Nodes use the unit's id and the volumes' names in file paths, so both are checked.
         let is_id = !message.unit.is_empty() && message.unit.chars().all(|c| c.is_ascii_digit() || c == '-');
         reject_if(!is_id, "unit", "is no id of a unit")?;
         message.volumes.iter().try_for_each(|name| super::check_stored_volume_name(name))?;

@@ -23,6 +23,7 @@ impl v1::TaskReport {
         let message = limits::truncate(self.message, MAX_MESSAGE_LENGTH);
         let ports = self.ports.iter().map(PublishedPort::try_from).collect::<Result<_, Invalid>>()?;
         limits::check_count("addresses", self.addresses.len())?;
+        // The task has one address in each network, and a network is identified by its VXLAN id (VNI).
         let address = |(vni, text): (&u32, &String)| Ok((*vni, super::parse_address("addresses", text)?));
         let addresses = self.addresses.iter().map(address).collect::<Result<_, Invalid>>()?;
         Ok(TaskReport {
@@ -44,6 +45,7 @@ impl v1::TaskReport {
             node_trouble: self.node_trouble,
             unhealthy: self.unhealthy,
             never_started: self.never_started,
+            // 0 means that the image exposes no TCP port.
             exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),
         })
     }

@@ -1,5 +1,8 @@
-//! Conversion and checks of volumes. A volume with `directory` holds a path of the Compose project, such as
-//! `./data`.
+//! Converts and checks volumes.
+//!
+//! A writable relative bind mount of a Compose file, such as `./data`, becomes a volume that starts with a
+//! copy of the Compose project's files. Such a volume has the settings `directory`, and is mounted with a
+//! `DirectoryMount`.
 
 use super::{Invalid, check_labels};
 use crate::{
@@ -23,6 +26,7 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
     check_labels(&message.labels)?;
     limits::check_texts("driver_opts", message.options.values())?;
     limits::check_texts("driver_opts", message.options.keys())?;
+    // The model names the local driver by an empty text.
     let driver = if message.driver == LOCAL_DRIVER { String::new() } else { message.driver };
     limits::check_text("driver", &driver)?;
     if driver.is_empty() {
@@ -42,26 +46,39 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         directory: message.directory.map(convert_directory).transpose()?.map(Arc::new),
         standby: message.standby.map(TryInto::try_into).transpose()?,
     };
-    reject_if(
-        spec.standby.is_some() && (spec.external || !spec.is_directory()),
-        "standby",
-        "is not possible with external, a driver or other driver_opts than size",
-    )?;
-    // A directory that already existed on its node may have options, which describe its bind mount.
-    let is_supported = |directory: &Arc<DirectorySpec>| {
-        !spec.external && (spec.is_directory() || (directory.node.is_some() && spec.driver.is_empty()))
-    };
-    reject_if(
-        !spec.directory.iter().all(is_supported),
-        "driver",
-        "a path of the project cannot be external, or have a driver or other driver_opts than size",
-    )?;
-    if spec.backup.is_some() && (spec.external || !spec.is_directory()) {
-        return Err(Invalid::new("backup", "is not possible with external, a driver or driver_opts"));
-    }
+    check_storage_supports_features(&spec)?;
     Ok(spec)
 }
 
+/// Checks that a volume with a standby (a copy on another node), with `directory` or with backups is not
+/// external, and that the agent keeps its data.
+fn check_storage_supports_features(spec: &VolumeSpec) -> Result<(), Invalid> {
+    // `is_directory` means that the data is in a directory of the agent: the volume has no driver, and no
+    // option other than a size.
+    let is_kept_by_agent = !spec.external && spec.is_directory();
+    reject_if(
+        spec.standby.is_some() && !is_kept_by_agent,
+        "standby",
+        "is not possible with external, a driver or other driver_opts than size",
+    )?;
+    if let Some(directory) = &spec.directory {
+        // `node` is set if the path existed on that node before the stack. The volume then has options, which
+        // bind-mount the path in place.
+        let is_mounted_in_place = !spec.external && directory.node.is_some() && spec.driver.is_empty();
+        reject_if(
+            !is_kept_by_agent && !is_mounted_in_place,
+            "driver",
+            "a path of the project cannot be external, or have a driver or other driver_opts than size",
+        )?;
+    }
+    reject_if(
+        spec.backup.is_some() && !is_kept_by_agent,
+        "backup",
+        "is not possible with external, a driver or driver_opts",
+    )
+}
+
+/// Keywords for the time at which a volume with `directory` becomes tied to one node.
 const BINDINGS: [(&str, Binding); 3] =
     [("on-write", Binding::OnWrite), ("at-start", Binding::AtStart), ("per-node", Binding::PerNode)];
 
@@ -96,6 +113,8 @@ pub(super) fn convert_directory_mount(message: v1::DirectoryMount) -> Result<Dir
     limits::check_text("volumes.subpath", &subpath)?;
     let is_plain = subpath.is_empty() || subpath.split('/').all(|name| !matches!(name, "" | "." | ".."));
     reject_if(!is_plain, "volumes.subpath", "must be a relative path without ..")?;
+    // `version` identifies the project's files, and `lineage` a series of versions that replace each other.
+    // Both are optional.
     let has_ids = [&version, &lineage].iter().all(|id| id.is_empty() || project::is_id(id));
     reject_if(!has_ids, "volumes", "has an invalid version of the project's files")?;
     Ok(DirectoryMount { source, volume, subpath, version, lineage, is_in_place })
@@ -109,6 +128,8 @@ impl From<DirectoryMount> for v1::DirectoryMount {
     }
 }
 
+/// Checks the options of a volume with the local driver: either `size`, or Docker's `type`, `o` and `device`
+/// for a mount.
 fn check_mount_options(options: &BTreeMap<String, String>) -> Result<(), Invalid> {
     if options.contains_key(SIZE_OPTION) {
         return check_size_option(options).map_err(|reason| Invalid::new("driver_opts", reason));
@@ -147,6 +168,7 @@ pub(super) fn check_volume_source(name: &str) -> Result<(), Invalid> {
         let unknown: String = unknown.chars().take(50).collect();
         Invalid::new(FIELD, format!("{unknown:?} is not a valid placeholder in a volume name"))
     })?;
+    // The name is checked with its placeholders filled in: `data-{{.Task.Slot}}` as `data-0`.
     let sample = parts.into_iter().map(|part| match part {
         Part::Text(text) => Ok(text),
         Part::Field(Field::TaskId | Field::TaskName) => {

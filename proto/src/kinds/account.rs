@@ -1,4 +1,5 @@
-//! Describes accounts. They have no word on the command line, where `account` may be the name of a stack.
+//! Describes accounts for tables. They have no `Description`, so `account` is not a kind on the command line,
+//! where it may be the name of a stack.
 
 use super::{Described, Row, Value};
 use crate::v1::{AccessRecord, access_record};

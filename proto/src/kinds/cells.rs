@@ -28,7 +28,7 @@ pub enum Value {
     Joined(Vec<Value>),
 }
 
-// This needs `Value` not to implement `Display`.
+// `Value` must not implement `Display`, or this would conflict with the standard `From<T> for T`.
 impl<T: std::fmt::Display> From<T> for Value {
     fn from(value: T) -> Self {
         Value::Text(value.to_string())
@@ -69,10 +69,12 @@ pub(super) fn format_labels(labels: &BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
-/// Returns the stack that owns an object: the `declaring` stack, or if that is empty, the stack in the
-/// object's labels.
+/// Returns the stack that owns a volume, network, secret or config: the stack that declares it (`declaring`,
+/// which is empty if none does), or else the stack in its labels. Returns an empty text if it has no stack.
 pub(super) fn format_owner(name: &str, declaring: &str, labels: Option<&BTreeMap<String, String>>) -> String {
-    let owner =
-        labels.map(|labels| find_owner(name, Some(declaring).filter(|stack| !stack.is_empty()), labels));
-    owner.filter(|owner| *owner != RUN_STACK).unwrap_or(declaring).to_owned()
+    let Some(labels) = labels else { return declaring.to_owned() };
+    let declaring_stack = if declaring.is_empty() { None } else { Some(declaring) };
+    let owner = find_owner(name, declaring_stack, labels);
+    // `find_owner` assigns objects without a stack to `RUN_STACK`, which is not worth showing.
+    if owner == RUN_STACK { declaring.to_owned() } else { owner.to_owned() }
 }

@@ -1,4 +1,7 @@
-//! Describes controllers.
+//! Describes controllers for `wharf get` and `wharf describe`.
+//!
+//! `MATCHED` is the last index of the Raft log that a controller is known to have, and `BEHIND` is the number
+//! of the leader's entries that it lacks.
 
 use super::{Described, Description, Row, Value};
 use crate::v1::{Controller, Kind};
@@ -60,7 +63,8 @@ fn format_answer(is_true: bool) -> &'static str {
     if is_true { "yes" } else { "no" }
 }
 
-/// Returns the feature level that the cluster uses, and the level of the controller if it is higher.
+/// Formats the feature level that the cluster uses, followed by the controller's highest level if that
+/// differs: `6 of 7`.
 fn format_level(controller: &Controller) -> String {
     match (controller.cluster_level, controller.level) {
         // 0 means that the controller has not reported its level.

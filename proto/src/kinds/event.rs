@@ -4,14 +4,14 @@ use super::{Described, Description, Row, Value};
 use crate::v1::{Event, Kind};
 use std::borrow::Cow;
 
-/// Messages name events as their command does: `wharf events`.
+/// Events. Their name in messages is the plural too, like the command `wharf events`.
 pub(super) const EVENTS: Description = Description {
     rm_refusal: Some("events cannot be removed; the cluster deletes old ones"),
     ..Description::new(Kind::Event, "events", "events", &["event", "ev"])
 };
 
 impl Event {
-    /// Returns the kind of the event's object, or `None` if `Get` does not have it.
+    /// Returns the kind of object that the event is about, or `None` if the API's `Kind` has no such variant.
     #[must_use]
     pub fn kind(&self) -> Option<Kind> {
         Kind::from_str_name(&format!("KIND_{}", self.kind.to_ascii_uppercase()))
@@ -28,6 +28,7 @@ impl Described for Event {
     }
 
     fn row(&self) -> Row {
+        // An event that has repeated is stored once, with a count.
         let message = match (self.count, self.message.as_str()) {
             (0 | 1, message) => message.to_owned(),
             (count, "") => format!("({count} times)"),

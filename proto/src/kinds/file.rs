@@ -11,9 +11,9 @@ use wharf_cluster::model::FileKind;
 /// Secrets.
 pub const SECRETS: Description = Description {
     remove: Some(|mut api, request| {
-        Box::pin(
-            async move { api.remove_file(request.map(|removal| convert(FileKind::Secret, removal))).await },
-        )
+        Box::pin(async move {
+            api.remove_file(request.map(|removal| create_remove_request(FileKind::Secret, removal))).await
+        })
     }),
     rm_refusal: Some("to remove secrets, use: wharf secret rm"),
     ..Description::new(Kind::Secret, "secret", "secrets", &["secret"])
@@ -22,15 +22,15 @@ pub const SECRETS: Description = Description {
 /// Configs.
 pub const CONFIGS: Description = Description {
     remove: Some(|mut api, request| {
-        Box::pin(
-            async move { api.remove_file(request.map(|removal| convert(FileKind::Config, removal))).await },
-        )
+        Box::pin(async move {
+            api.remove_file(request.map(|removal| create_remove_request(FileKind::Config, removal))).await
+        })
     }),
     rm_refusal: Some("to remove configs, use: wharf config-object rm"),
     ..Description::new(Kind::Config, "config", "configs", &["config", "config-object", "config-objects"])
 };
 
-fn convert(kind: FileKind, Removal { request_id, name }: Removal) -> RemoveFileRequest {
+fn create_remove_request(kind: FileKind, Removal { request_id, name }: Removal) -> RemoveFileRequest {
     RemoveFileRequest { request_id, kind: kind.to_string(), name }
 }
 

@@ -65,13 +65,16 @@ impl Described for Node {
             .with("Capacity", format_resources(machine.nano_cpus, machine.memory))
             .with("Reserved", format_resources(reserved.nano_cpus, reserved.memory));
         for device in &machine.devices {
-            let reserved = self.reserved_devices.get(&device.name).copied().unwrap_or(0);
-            let reserved = format_share(reserved / u64::from(device.tasks.max(1)));
-            lines = lines.with("Device", format!("{}, {reserved} reserved", device.name));
+            // `device.tasks` tasks may each use the whole device, so the sum of all reservations is divided
+            // by that number.
+            let thousandths = self.reserved_devices.get(&device.name).copied().unwrap_or(0);
+            let share = format_share(thousandths / u64::from(device.tasks.max(1)));
+            lines = lines.with("Device", format!("{}, {share} reserved", device.name));
         }
         for (key, value) in &self.labels {
             lines = lines.with("Label", format!("{key}={value}"));
         }
+        // These are sources of bind mounts whose data ties a slot to this node.
         for directory in &self.directories {
             lines = lines.with("Data", format!("{} of {}", directory.path, directory.slot));
         }

@@ -25,8 +25,9 @@ pub const SERVICES: Description = Description {
 /// Services whose tasks are to complete. Only their list differs from the list of other services.
 pub const JOBS: Description = Description { plural: "jobs", aliases: &["job"], ..SERVICES };
 
-/// Returns the text of the column `ROLLOUT`: the state of the rollout. Unless a rollout is unfinished, a
-/// pending image update is shown instead.
+/// Returns the text of the column `ROLLOUT`. This is the state of the rollout, with one exception: if no
+/// rollout is in progress and an automatic image update is pending, it is the stage of that update, such as
+/// `image available`.
 fn describe_rollout(service: &Service) -> String {
     let rollout_state = service.rollout.as_ref().map(|rollout| match rollout.state() {
         Some(RolloutState::Updating) if rollout.canary => "canary".to_owned(),
@@ -56,6 +57,7 @@ impl Described for Service {
 
     fn row(&self) -> Row {
         let rollout = describe_rollout(self);
+        // Reason why tasks of the current template have no node.
         let unplaced = self.unplaced.get(&self.template).map_or("", String::as_str);
         Row::default()
             .with("NAME", &self.name)

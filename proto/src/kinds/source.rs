@@ -33,11 +33,15 @@ impl Source {
         self.main_stack().and_then(SourceStack::wanted).map_or("", |wanted| &wanted.message)
     }
 
+    /// Describes how long the data of a preview is kept after its stack is removed. Returns an empty text for
+    /// a source that neither creates previews nor has data left by former ones.
     fn describe_preview_data(&self) -> String {
         const DAY: u64 = 24 * 3_600_000;
         let has_pattern = self.settings.as_ref().is_some_and(|settings| !settings.previews.is_empty());
+        if !has_pattern && self.former_previews.is_empty() {
+            return String::new();
+        }
         match self.keep_preview_data {
-            _ if !has_pattern && self.former_previews.is_empty() => String::new(),
             0 => {
                 format!("kept for ever; to delete it: wharf source set {} --keep-preview-data 7d", self.name)
             }
@@ -46,9 +50,13 @@ impl Source {
         }
     }
 
+    /// Returns the state of the main stack's wanted deployment, `unreadable` if the repository cannot be
+    /// read, or `new` if there is no deployment yet.
     fn describe_state(&self) -> &str {
+        if !self.error.is_empty() {
+            return "unreadable";
+        }
         match self.main_stack().and_then(SourceStack::wanted) {
-            _ if !self.error.is_empty() => "unreadable",
             Some(wanted) => &wanted.state,
             None => "new",
         }
@@ -56,7 +64,7 @@ impl Source {
 }
 
 impl SourceStack {
-    /// Returns the deployment of the commit that the stack should run.
+    /// Returns the deployment of the commit that the stack should run, which is the newest deployment.
     #[must_use]
     pub fn wanted(&self) -> Option<&SourceDeployment> {
         self.deployments.first()
@@ -76,7 +84,7 @@ impl SourceDeployment {
         Commit::shorten(&self.commit)
     }
 
-    /// Returns the name of the branch or tag.
+    /// Returns the name of the branch or tag: `fix/login` for `refs/heads/fix/login`.
     #[must_use]
     pub fn short_reference(&self) -> &str {
         self.reference.splitn(3, '/').last().unwrap_or_default()
@@ -95,6 +103,7 @@ impl Described for Source {
     fn row(&self) -> Row {
         let main = self.main_stack();
         let wanted = main.and_then(SourceStack::wanted);
+        // These are the differences between the stack and what the source has applied.
         let changes = main.map(|main| main.changes_by_hand.join("; "));
         Row::default()
             .with("NAME", &self.name)
@@ -140,8 +149,10 @@ impl Described for Source {
         lines.fold(Row::default(), |row, (label, text)| row.with(label, text))
     }
 
+    /// Returns up to three tables: the deployments of the main stack, the previews, and the former previews
+    /// whose data is still kept.
     fn detail_tables(&self) -> Vec<Vec<Row>> {
-        let describe = |row: Row, deployment: &SourceDeployment| {
+        let add_deployment_cells = |row: Row, deployment: &SourceDeployment| {
             let has_reason = !deployment.message.is_empty();
             let text = if has_reason { &deployment.message } else { &deployment.subject };
             row.with("COMMIT", deployment.short_commit())
@@ -153,7 +164,7 @@ impl Described for Source {
         let commits = self.main_stack().into_iter().flat_map(|main| &main.deployments);
         let previews = self.stacks.iter().filter(|stack| stack.is_preview).filter_map(|stack| {
             let wanted = stack.wanted()?;
-            Some(describe(
+            Some(add_deployment_cells(
                 Row::default().with("PREVIEW", &stack.name).with("BRANCH", wanted.short_reference()),
                 wanted,
             ))
@@ -161,7 +172,7 @@ impl Described for Source {
         let former = self.former_previews.iter().map(|former| {
             Row::default().with("DATA LEFT BY", &former.name).with("REMOVED", Value::Age(former.removed))
         });
-        let commits = commits.map(|deployment| describe(Row::default(), deployment));
+        let commits = commits.map(|deployment| add_deployment_cells(Row::default(), deployment));
         let tables: [Vec<Row>; 3] = [commits.collect(), previews.collect(), former.collect()];
         tables.into_iter().filter(|rows| !rows.is_empty()).collect()
     }

@@ -25,6 +25,7 @@ impl Described for Stack {
             .with("NAME", &self.name)
             .with("SERVICES", self.services.len())
             .with("RUNNING", crate::display::format_stack_running(self, "/"))
+            // An undeclared stack consists only of containers that name it in a label, so it has no version.
             .with("VERSION", if self.undeclared { String::new() } else { self.version.to_string() })
             .with("AGE", Value::Age(self.created))
     }

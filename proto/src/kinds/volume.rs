@@ -1,4 +1,7 @@
-//! Describes volumes.
+//! Describes volumes for `wharf get` and the console.
+//!
+//! The *homes* of a volume are the nodes that it is assigned to. Its *copies* are other nodes that have data
+//! under its name.
 
 use super::{
     Described, Description, Page, Row, Value,
@@ -65,7 +68,7 @@ impl VolumeSpec {
     }
 }
 
-/// Lists the nodes that the volume is assigned to, and other nodes with data under its name.
+/// Lists the volume's homes, its standby (the node with a copy for a failover), and its copies.
 fn format_nodes(volume: &Volume) -> String {
     let homes = volume.homes.iter().map(|node| match node.state() {
         Some(NodeState::Ready) => node.node.clone(),
@@ -76,38 +79,76 @@ fn format_nodes(volume: &Volume) -> String {
     Vec::from_iter(homes.chain(standby).chain(copies)).join(",")
 }
 
+/// Returns the text of the column `STATE`. An operation in progress takes precedence over the volume's
+/// location.
 fn summarize_state(volume: &Volume) -> &'static str {
-    let is_directory = volume.spec.as_ref().is_some_and(|spec| spec.directory.is_some());
-    match &volume.csi {
-        _ if volume.removing => "removing",
-        _ if !volume.moving_to.is_empty() => "moving",
-        _ if volume.held => "copying",
-        Some(csi) if csi.stuck => "waiting",
-        Some(csi) if !csi.message.is_empty() => "changing",
-        Some(csi) if volume.homes.is_empty() && !csi.id.is_empty() => "detached",
+    if let Some(operation) = find_operation(volume) {
+        operation
+    } else if volume.homes.is_empty() {
+        describe_unassigned(volume)
+    } else if volume.homes.iter().any(|node| node.state() == Some(NodeState::Ready)) {
+        "ready"
+    } else {
+        "unreachable"
+    }
+}
+
+/// Returns the state of a volume on which an operation is in progress.
+fn find_operation(volume: &Volume) -> Option<&'static str> {
+    if volume.removing {
+        Some("removing")
+    } else if !volume.moving_to.is_empty() {
+        Some("moving")
+    } else if volume.held {
+        // Its tasks are stopped while it is copied or restored.
+        Some("copying")
+    } else {
+        match &volume.csi {
+            // A call to its CSI driver has failed, or cannot be made.
+            Some(csi) if csi.stuck => Some("waiting"),
+            // The message says which step of the driver is outstanding.
+            Some(csi) if !csi.message.is_empty() => Some("changing"),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the state of a volume that has no home.
+fn describe_unassigned(volume: &Volume) -> &'static str {
+    let exists_in_csi_driver = volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty());
+    let is_project_path = volume.spec.as_ref().is_some_and(|spec| spec.directory.is_some());
+    if exists_in_csi_driver {
+        "detached"
+    } else if !volume.copies.is_empty() {
         // Nodes have data under this name, but the volume has not been assigned to any of them.
-        _ if volume.homes.is_empty() && !volume.copies.is_empty() => "found",
-        _ if volume.homes.is_empty() && is_directory && !volume.used_by.is_empty() => "unwritten",
-        _ if volume.homes.is_empty() => "unused",
-        _ if volume.homes.iter().any(|node| node.state() == Some(NodeState::Ready)) => "ready",
-        _ => "unreachable",
+        "found"
+    } else if is_project_path && !volume.used_by.is_empty() {
+        // By default, the volume for a path of the Compose project, such as `./data`, gets its home only when
+        // a container writes to it.
+        "unwritten"
+    } else {
+        "unused"
     }
 }
 
 /// Returns the size of a volume's data, followed by its limit if it has one.
 fn describe_size(used: Option<u64>, limit: Option<u64>) -> Value {
-    let used = |unknown: &str| used.map_or_else(|| unknown.into(), Value::Size);
-    limit.map_or_else(|| used(""), |limit| Value::Joined(vec![used("-"), "/".into(), Value::Size(limit)]))
+    match (used, limit) {
+        (None, None) => "".into(),
+        (Some(used), None) => Value::Size(used),
+        (None, Some(limit)) => Value::Joined(vec!["-".into(), "/".into(), Value::Size(limit)]),
+        (Some(used), Some(limit)) => Value::Joined(vec![Value::Size(used), "/".into(), Value::Size(limit)]),
+    }
 }
 
 /// Returns the age of a volume's last good backup, and whether a later one has failed.
 fn describe_backup(volume: &Volume) -> Value {
-    let (last, rest) = match (&volume.last_backup, volume.failed_backup.is_some()) {
+    let (last, suffix) = match (&volume.last_backup, volume.failed_backup.is_some()) {
         (Some(last), _) if volume.backups_paused => (last, " ago, paused"),
         (Some(last), false) => (last, " ago"),
         (Some(last), true) => (last, " ago, then failed"),
         (None, true) => return "failed".into(),
         (None, false) => return if volume.backups_declared { "none yet" } else { "" }.into(),
     };
-    Value::Joined(vec![Value::Age(last.at), rest.into()])
+    Value::Joined(vec![Value::Age(last.at), suffix.into()])
 }

@@ -1,6 +1,9 @@
-//! Packs and unpacks the peers of a network update: the other nodes in each network of the receiving node.
-//! Peers share a run if they differ only in their id, their IPv4 address and their subnet. A peer with a key of
-//! its own, as in an encrypted network, is a run by itself.
+//! Packs and unpacks the peers of a network update (`NetworkNews`): the other nodes in each network of the
+//! receiving node.
+//!
+//! Consecutive peers that differ only in their id, their IPv4 address and their subnet form a *run*. A run
+//! has their common part once, and one *column* for each kind of number, which `write_column` encodes as
+//! differences. A peer with a key of its own, as in an encrypted network, is a run by itself.
 
 use std::{mem::take, net::Ipv4Addr};
 
@@ -21,7 +24,9 @@ struct PeerRow {
 
 /// Returns the lists of peers in an update, with the VNIs of their networks. A network has at most one list:
 /// it is sent either whole or as changes.
-pub(super) fn list_peer_lists(update: &mut NetworkNews) -> impl Iterator<Item = (u32, &mut Vec<NetworkPeer>)> {
+pub(super) fn list_peer_lists(
+    update: &mut NetworkNews,
+) -> impl Iterator<Item = (u32, &mut Vec<NetworkPeer>)> {
     let whole_networks = update.networks.iter_mut().map(|network| (network.vni, &mut network.peers));
     whole_networks.chain(update.peer_changes.iter_mut().map(|changes| (changes.vni, &mut changes.peers)))
 }
@@ -37,7 +42,8 @@ pub(super) fn take_runs(update: &mut NetworkNews) -> Vec<PeerRun> {
                 None => peers.push(peer),
             }
         }
-        let groups = rows.chunk_by(|row, next| row.prefix_length == next.prefix_length && row.common == next.common);
+        let groups =
+            rows.chunk_by(|row, next| row.prefix_length == next.prefix_length && row.common == next.common);
         runs.extend(groups.map(|rows| PeerRun {
             vni,
             common: Some(rows[0].common.clone()),
@@ -58,7 +64,12 @@ fn take_row(peer: &mut NetworkPeer) -> Option<PeerRow> {
         address: peer.address.parse().ok()?,
         subnet: subnet.parse().ok()?,
         prefix_length: prefix_length.parse().ok()?,
-        common: NetworkPeer { node: String::new(), address: String::new(), subnet: String::new(), ..take(peer) },
+        common: NetworkPeer {
+            node: String::new(),
+            address: String::new(),
+            subnet: String::new(),
+            ..take(peer)
+        },
     })
 }
 

@@ -1,5 +1,10 @@
-//! Tasks of a network update, in a form from which the leader can write both plain and packed lists. It
-//! writes each task once for every node of the network, so this form keeps numbers as numbers.
+//! Packs and unpacks the tasks of a network update (`NetworkNews`).
+//!
+//! The leader writes each task once for every node of the network. So it keeps the task as a `TaskRow`, which
+//! has ids and addresses as numbers, and from which both plain and packed lists can be written.
+//!
+//! In a packed list, consecutive tasks that differ only in these numbers form a *run*. A run has their common
+//! part once, and one *column* for each kind of number, which `write_column` encodes as differences.
 
 use std::{borrow::Cow, net::Ipv4Addr};
 
@@ -89,7 +94,9 @@ impl TaskRow {
 impl TaskChanges<'_> {
     /// Adds the changes to the plain lists of an update, which agents of all versions read.
     pub fn add_plain(&self, update: &mut NetworkNews) {
-        self.reachable.iter().for_each(|row| row.add_to(update));
+        for row in &self.reachable {
+            row.add_to(update);
+        }
         update.gone_tasks.extend(self.gone.iter().map(ToString::to_string));
     }
 }
@@ -101,6 +108,7 @@ pub(super) fn create_runs(changes: &TaskChanges<'_>) -> Vec<TaskRun> {
 /// Returns the run for one or more tasks that share their common part and their networks.
 fn create_run(rows: &[Cow<'_, TaskRow>]) -> TaskRun {
     let first = &rows[0];
+    // All rows have the same networks in the same order, so `position` selects the same network in each.
     let addresses = first.list_vnis().enumerate().map(|(position, vni)| AddressColumn {
         vni,
         addresses: write_column(rows.iter().map(|row| row.addresses[position].1.to_bits().into())),
