@@ -60,7 +60,8 @@ pub(crate) enum LoginError {
     Storage(#[from] StorageError),
 }
 
-/// Start of the passwords that holders of certificates get. A token follows.
+/// Prefix of the temporary passwords that holders of certificates get. The rest of such a password is a
+/// signed token.
 const PASSWORD_PREFIX: &str = "wharf-password-";
 /// Longest time for which such a password is valid.
 const PASSWORD_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
@@ -133,9 +134,10 @@ impl Access {
         &self.members
     }
 
-    /// Identifies the sender of a request, which needs the permission `needed`. Credentials in its headers
-    /// take precedence over the identity in its client certificate, so that a user can check a password from
-    /// a machine of the cluster.
+    /// Identifies the sender of a request. Credentials in its headers take precedence over the identity in
+    /// its client certificate, so that a user can check a password from a machine of the cluster.
+    ///
+    /// `needed` is not enforced here. It only says which rights have to be fetched from the controllers.
     pub(crate) async fn identify(
         &self,
         certificate: Option<&Leaf>,
@@ -163,13 +165,14 @@ impl Access {
         }
     }
 
+    /// Returns the holder of a certificate. If the certificate is rejected, but anonymous clients have some
+    /// access, the holder is treated as anonymous, and so keeps the access that everyone has.
     async fn identify_by_certificate(
         &self,
         certificate: &Leaf,
         needed: Permission<'_>,
     ) -> Result<Sender, LoginError> {
         match self.check_certificate(certificate, needed).await {
-            // The holder still has the access that everyone has.
             Err(LoginError::Rejected(_)) if self.anonymous != AnonymousAccess::None => {
                 Ok(Sender::Anonymous { has_token: false })
             }
@@ -187,6 +190,7 @@ impl Access {
         if identity.role == Role::User {
             return self.check_user(&describe_holder(certificate), needed, None).await;
         }
+        // `find` returns `None` for a member that no longer belongs to the cluster.
         let reason = if identity.role == Role::Admin { REVOKED } else { REMOVED_MEMBER };
         let pushes = self
             .members
@@ -205,14 +209,18 @@ impl Access {
         scopes: Option<Vec<Scope>>,
     ) -> Result<Sender, LoginError> {
         // The controllers are asked about the one repository that the request would change.
-        let checked = find_change(needed).map(|(_, repository)| repository.to_owned());
+        let checked_repository = find_change(needed).map(|(_, repository)| repository.to_owned());
+        // The holder of an admin's certificate has no account to ask about. It has all rights, unless the
+        // certificate was revoked.
         let rights = if user.has_admin_certificate {
             self.members.find(Role::Admin, &user.id, None).await.ok_or(reject(REVOKED))?;
             Arc::new(RegistryRights { name: user.id.clone(), is_admin: true, ..RegistryRights::default() })
         } else {
-            self.users.check(User::Account(user.id.clone()), checked.as_deref().unwrap_or_default()).await?
+            self.users
+                .check(User::Account(user.id.clone()), checked_repository.as_deref().unwrap_or_default())
+                .await?
         };
-        Ok(Sender::User { rights, checked, scopes })
+        Ok(Sender::User { rights, checked_repository, scopes })
     }
 
     /// Returns a password for the holder of a certificate, and the end of its validity. Clients such as
@@ -229,35 +237,48 @@ impl Access {
         Ok((format!("{PASSWORD_PREFIX}{token}"), expires))
     }
 
-    /// Returns a token for these scopes. Clients without credentials get one if they have any access.
+    /// Returns a bearer token for these scopes.
+    ///
+    /// * With credentials, the token belongs to the user of the cluster or the account that they prove.
+    /// * Without credentials, the token is anonymous. It is refused if anonymous clients have no access.
+    ///
+    /// A certificate never earns a token. It only selects the reason for a refusal.
     pub(crate) async fn issue_token(
         &self,
         certificate: Option<&Leaf>,
         credentials: Option<&Credentials>,
         scopes: &str,
     ) -> Result<String, LoginError> {
-        let create_claims = |account| Claims::new(account, Scope::parse_list(scopes), SystemTime::now());
         let claims = match credentials {
-            Some(credentials) => match self.find_cluster_user(&credentials.password).await? {
-                Some(user) => {
-                    self.check_user(&user, Permission::LogIn, None).await?;
-                    create_claims(None).with_user(user)
-                }
-                None => {
-                    let (name, account) = self.find_account(credentials).await?;
-                    create_claims(Some(TokenAccount { name, password: password_id(&account) }))
-                }
-            },
+            Some(credentials) => self.log_in(credentials, scopes).await?,
             None if self.anonymous == AnonymousAccess::None => {
-                let Some(certificate) = certificate else { return Err(reject(LOGIN_NEEDED)) };
-                // Fails if the member was removed.
-                self.check_certificate(certificate, Permission::LogIn).await?;
-                let is_user = certificate.identity.role == Role::User;
-                return Err(reject(if is_user { LOGIN_NEEDED } else { MEMBER_NEEDS_LOGIN }));
+                return Err(self.explain_missing_login(certificate).await);
             }
-            None => create_claims(None),
+            None => Claims::new(None, Scope::parse_list(scopes), SystemTime::now()),
         };
         Ok(self.tokens.issue(&claims).await?)
+    }
+
+    /// Checks credentials, and returns the claims of a token for their holder.
+    async fn log_in(&self, credentials: &Credentials, scopes: &str) -> Result<Claims, LoginError> {
+        if let Some(user) = self.find_cluster_user(&credentials.password).await? {
+            self.check_user(&user, Permission::LogIn, None).await?;
+            return Ok(Claims::new(None, Scope::parse_list(scopes), SystemTime::now()).with_user(user));
+        }
+        let (name, account) = self.find_account(credentials).await?;
+        let account = TokenAccount { name, password: password_id(&account) };
+        Ok(Claims::new(Some(account), Scope::parse_list(scopes), SystemTime::now()))
+    }
+
+    /// Returns the most helpful error for a client that asks for a token without credentials.
+    async fn explain_missing_login(&self, certificate: Option<&Leaf>) -> LoginError {
+        let Some(certificate) = certificate else { return reject(LOGIN_NEEDED) };
+        // A member that was removed from the cluster is told so.
+        if let Err(error) = self.check_certificate(certificate, Permission::LogIn).await {
+            return error;
+        }
+        let is_user = certificate.identity.role == Role::User;
+        reject(if is_user { LOGIN_NEEDED } else { MEMBER_NEEDS_LOGIN })
     }
 
     /// Returns the user whose password is a token of the cluster, or comes from [`Self::issue_password`].
@@ -265,13 +286,16 @@ impl Access {
     /// their holder.
     async fn find_cluster_user(&self, password: &str) -> Result<Option<ClusterUser>, LoginError> {
         if let Some(token) = password.strip_prefix(PASSWORD_PREFIX) {
-            let claims =
-                self.tokens.check(token, SystemTime::now()).await?.filter(|claims| claims.is_password);
-            return claims.and_then(|claims| claims.user).map(Some).ok_or(reject(EXPIRED_PASSWORD));
+            return match self.tokens.check(token, SystemTime::now()).await? {
+                // A bearer token is not accepted as a password, because its holder could renew it forever.
+                Some(Claims { is_password: true, user: Some(user), .. }) => Ok(Some(user)),
+                _ => Err(reject(EXPIRED_PASSWORD)),
+            };
         }
         if password.parse::<AccessToken>().is_err() {
             return Ok(None);
         }
+        // The repository is empty, because this only asks to whom the token belongs.
         let rights = self.users.check(User::Token(password.to_owned()), "").await?;
         Ok(Some(ClusterUser { id: rights.account.clone(), has_admin_certificate: false }))
     }
@@ -308,13 +332,15 @@ impl Access {
         Ok(Sender::Account { name, grants: account.grants.clone(), scopes: None })
     }
 
+    /// Returns the holder of a bearer token. The token of an account is only valid while the account exists
+    /// and has the same password.
     async fn check_token(&self, token: &str, needed: Permission<'_>) -> Result<Sender, LoginError> {
         let rejected = || reject(INVALID_TOKEN);
         let claims = self.tokens.check(token, SystemTime::now()).await?.ok_or_else(rejected)?;
         if let Some(user) = &claims.user {
             return self.check_user(user, needed, Some(claims.scopes.clone())).await;
         }
-        // A client without an account has requested this token (see `issue_token`).
+        // A token with neither a user nor an account was issued to an anonymous client.
         let Some(TokenAccount { name, password }) = claims.account else {
             return Ok(Sender::Anonymous { has_token: true });
         };

@@ -4,9 +4,13 @@
 //!
 //! 1. `handle` parses the path to a `Route`, and counts the request in the metrics.
 //! 2. `respond_as_replica` (in `replicas`) refuses it if this replica is not the primary.
-//! 3. `respond` identifies the sender and checks its permission. If the request is for an image of another
-//!    registry, the pull-through cache fetches a copy first.
+//! 3. `respond` lets `authorize` identify the sender and check its permission. If the request is for an image
+//!    of another registry, the pull-through cache then fetches a copy.
 //! 4. `execute` calls the handler for the route and the method.
+//!
+//! Two kinds of images may have been pulled with somebody's login, and so have stricter rules: the cached
+//! copies of other registries' images, and the images that users have at the cluster's endpoint of Docker's
+//! API. The latter are in the *shared* repositories below `docker/`.
 
 mod accounts;
 mod blobs;
@@ -87,6 +91,13 @@ pub struct Api {
     pub(crate) external_url: Option<String>,
 }
 
+/// Result of the permission check for a request that is allowed.
+struct AllowedRequest {
+    sender: Sender,
+    /// Set if the request is for content of another registry, which the cache serves.
+    remote_content: Option<RemoteContent>,
+}
+
 impl Api {
     /// Handles a request. `running` is dropped when the response was sent.
     pub async fn handle(
@@ -143,7 +154,10 @@ impl Api {
             return identified.await;
         }
         let permit = self.logins.acquire(client.addr.ip()).await;
-        identified.await.inspect(|_| permit.mark_successful())
+        let sender = identified.await?;
+        // Only a successful attempt frees its permit at once, so wrong passwords slow their address down.
+        permit.mark_successful();
+        Ok(sender)
     }
 
     /// Checks whether the sender has the permission for a request, and executes it.
@@ -153,8 +167,39 @@ impl Api {
             let nobody = Sender::Anonymous { has_token: false };
             return self.execute(client, &nobody, route, parts, body).await;
         };
-        // A request that mounts a blob also needs access to the repository that has the blob.
-        let mount_source = match &route {
+        let AllowedRequest { sender, remote_content } = self.authorize(client, &route, needed, parts).await?;
+        // Cached copies are read-only. An upload is recognized by the name of its repository, because
+        // `ImageCache::find` only recognizes manifests and blobs.
+        let is_copy = match &route {
+            Route::Uploads(repository) | Route::Upload(repository, _) => self.cache.is_reserved(repository),
+            _ => remote_content.is_some(),
+        };
+        if is_copy && !matches!(parts.method, Method::GET | Method::HEAD) {
+            return Err(cache::reject_change());
+        }
+        let route = match &remote_content {
+            None => route,
+            Some(content) => match self.cache.fetch(content).await? {
+                // The request continues as one for the stored copy.
+                Answer::Stored(route_of_copy) => route_of_copy,
+                Answer::Response(response) => return Ok(response),
+            },
+        };
+        self.execute(client, &sender, route, parts, body).await
+    }
+
+    /// Identifies the sender of a request, and checks that it has the permission `needed`. If a login could
+    /// help, the error has a challenge, which tells the client where to get a token and for which scopes.
+    async fn authorize(
+        &self,
+        client: &Client,
+        route: &Route,
+        needed: Permission<'_>,
+        parts: &Parts,
+    ) -> Result<AllowedRequest, ApiError> {
+        // A request that mounts a blob also reads the repository that has the blob, so its challenge asks for
+        // both.
+        let mount_source = match route {
             Route::Uploads(_) => {
                 parse_query::<uploads::StartQuery>(parts).ok().and_then(|query| query.source())
             }
@@ -175,13 +220,13 @@ impl Api {
             Err(error) => return Err(challenge(token::convert_login_error(error), needed)),
         };
         let is_member = matches!(sender, Sender::Member { .. });
-        let cached = self.cache.find(&route, &parts.uri, is_member).await?;
+        let remote_content = self.cache.find(route, &parts.uri, is_member).await?;
         // A client of the cache needs access to the repository that contains the copy.
-        let needed = match &cached {
-            Some(image) => Permission::Use(Action::Pull, image.repository().as_str()),
+        let needed = match &remote_content {
+            Some(content) => Permission::Use(Action::Pull, content.repository().as_str()),
             None => needed,
         };
-        match self.decide(&sender, needed, cached.is_some()).await? {
+        match self.decide(&sender, needed, remote_content.is_some()).await? {
             Decision::Allowed => client.admission.mark_authenticated(),
             Decision::Unauthenticated => {
                 let error = ApiError::new(Code::Unauthorized, format!("log in to {needed}"));
@@ -192,60 +237,49 @@ impl Api {
             }
         }
         if let Permission::Use(Action::Pull, repository) = needed {
-            self.check_private_images(&sender, repository, cached.as_ref(), parts).await?;
+            self.check_private_images(&sender, repository, remote_content.as_ref(), parts).await?;
         }
-        // Cached copies are read-only. An upload is recognized by the name of its repository, because
-        // `ImageCache::find` only recognizes manifests and blobs.
-        let is_copy = match &route {
-            Route::Uploads(repository) | Route::Upload(repository, _) => self.cache.is_reserved(repository),
-            _ => cached.is_some(),
-        };
-        if is_copy && !matches!(parts.method, Method::GET | Method::HEAD) {
-            return Err(cache::reject_change());
-        }
-        let route = match &cached {
-            None => route,
-            Some(image) => match self.cache.fetch(image).await? {
-                Answer::Stored(route) => route,
-                Answer::Response(response) => return Ok(response),
-            },
-        };
-        self.execute(client, &sender, route, parts, body).await
+        Ok(AllowedRequest { sender, remote_content })
     }
 
-    /// Decides whether the sender has a permission. Clients without an identity have no access to images of
-    /// other registries, because these images may be private: the cache pulls them with the cluster's
-    /// credentials, and the cluster's Docker endpoint with the credentials of a user. `is_cache_request` is
-    /// set for a request for content of another registry, even if there is no copy yet.
+    /// Decides whether the sender has a permission, like the function `decide`, with one exception: anonymous
+    /// pulls do not extend to images that may be private. `is_cache_request` is set for a request for content
+    /// of another registry, even if there is no copy yet.
     async fn decide(
         &self,
         sender: &Sender,
         needed: Permission<'_>,
         is_cache_request: bool,
     ) -> Result<Decision, StorageError> {
-        // First decide as if there were no anonymous access.
-        let by_identity = decide(AnonymousAccess::None, sender, needed);
         let anonymous = self.access.anonymous();
-        // Only `AnonymousAccess::Pull` opens some images and not others.
-        if by_identity == Decision::Allowed || anonymous != AnonymousAccess::Pull {
-            return Ok(decide(anonymous, sender, needed));
+        let by_identity = decide(AnonymousAccess::None, sender, needed);
+        let relies_on_anonymous_pull = anonymous == AnonymousAccess::Pull && by_identity != Decision::Allowed;
+        if relies_on_anonymous_pull && (is_cache_request || self.may_be_private(needed).await?) {
+            return Ok(by_identity);
         }
-        let may_be_private = is_cache_request
-            || match needed {
-                // Repository of the cluster's Docker endpoint.
-                Permission::Use(_, name) if is_shared_repository(name) => true,
-                Permission::Use(_, name) => match name.parse::<RepoName>() {
-                    Ok(repository) => self.cache.has_cached(&repository).await?,
-                    Err(_) => false,
-                },
-                Permission::LogIn | Permission::ManageAccounts => false,
-            };
-        Ok(if may_be_private { by_identity } else { decide(anonymous, sender, needed) })
+        Ok(decide(anonymous, sender, needed))
+    }
+
+    /// Returns whether a permission is for a repository whose images may have been pulled with a login: by
+    /// the cache with the cluster's credentials, or by the Docker endpoint with those of a user.
+    async fn may_be_private(&self, needed: Permission<'_>) -> Result<bool, StorageError> {
+        let Permission::Use(_, name) = needed else { return Ok(false) };
+        if is_shared_repository(name) {
+            return Ok(true);
+        }
+        match name.parse::<RepoName>() {
+            Ok(repository) => self.cache.has_cached(&repository).await,
+            // `ALL_REPOSITORIES` is not a repository. The catalog hides private ones itself.
+            Err(_) => Ok(false),
+        }
     }
 
     /// Keeps the users of a node's Docker socket from pulling private images with the node's certificate.
-    /// These are the images of the cluster's Docker endpoint, and cached images that need one of the
-    /// cluster's logins.
+    ///
+    /// * Shared repositories are refused if the agent has marked the request as a user's
+    ///   (`NODE_USER_HEADER`).
+    /// * Cached images that need one of the cluster's logins are refused, unless the request proves that its
+    ///   sender knows this login (`LOGIN_PROOF_HEADER`).
     async fn check_private_images(
         &self,
         sender: &Sender,

@@ -3,8 +3,8 @@
 //!
 //! A request is for another registry if its URL names that registry (`?ns=docker.io`, as containerd sends it
 //! to mirrors), or if the repository begins with the name of a configured registry
-//! (`docker.io/library/busybox`). Copies are stored in repositories with such names, without tags. Records
-//! contain the digest of each tag and the last use.
+//! (`docker.io/library/busybox`). Copies are stored in repositories with such names, without tags.
+//! Separate records (see `records`) contain the digest of each tag and the time of its last use.
 
 mod download;
 mod manifests;
@@ -187,7 +187,8 @@ impl ImageCache {
         self.find_original(repository).is_some()
     }
 
-    /// Returns the registry to which a reserved repository belongs, and the name of the repository there.
+    /// Returns the registry to which a reserved repository belongs, and the name of the repository there:
+    /// `("docker.io", "library/busybox")` for `docker.io/library/busybox`.
     fn find_original<'a>(&'a self, repository: &'a RepoName) -> Option<(&'a str, &'a str)> {
         let (first, name) = repository.as_str().split_once('/')?;
         let host = self.upstreams.hosts().iter().find(|host| local_prefix(host) == first)?;
@@ -197,7 +198,8 @@ impl ImageCache {
     /// Makes sure that the content is stored, or starts to receive it.
     pub async fn fetch(&self, content: &RemoteContent) -> Result<Answer, ApiError> {
         let RemoteContent { image, repository, item } = content;
-        // The cluster's credentials may have changed. The returned lock is not needed.
+        // This fetches the cluster's logins again if they are outdated. The returned lock guard is not
+        // needed.
         drop(self.upstreams.refresh().await);
         match item {
             Item::Manifest(reference) => {
@@ -209,6 +211,7 @@ impl ImageCache {
                     RemoteBlob { image: image.clone(), repository: repository.clone(), digest: *digest };
                 match self.downloads.join_or_start(blob).await? {
                     BlobCopy::Stored => Ok(Answer::Stored(Route::Blob(repository.clone(), *digest))),
+                    // The client reads the temporary file of the download (`spool`) while it grows.
                     BlobCopy::Downloading(spool) => {
                         let size = spool.size().await?;
                         Ok(Answer::Response(blob_response(digest, size, Body::from_stream(spool.read(size)))))

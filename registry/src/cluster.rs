@@ -73,8 +73,8 @@ pub(crate) async fn fetch_registries(dialer: &Dialer) -> Result<Registries, Cont
     Ok(receive(dialer, address, response).await?.into_inner())
 }
 
-/// Returns the members of the cluster, and what the nodes push. Gives the dialer the current addresses of the
-/// controllers.
+/// Returns the members of the cluster, and the images that each node may push. Also updates the dialer with
+/// the current addresses of the controllers.
 pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, ControllerError> {
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
@@ -99,9 +99,12 @@ pub(crate) async fn check_user(
     Ok(receive(dialer, address, client.check_user(request)).await?.into_inner())
 }
 
-/// Reports the state of a replica, and returns the roles of the registry's replicas. Returns `None` if the
-/// cluster has no roles for the registry, or is too old to support replication. After a success, `connection`
-/// is kept for the next report.
+/// Reports the state of this replica to the leader, and returns the roles: which replica is the primary, and
+/// which are standbys. Returns `None` if the cluster has no roles for the registry, or is too old to support
+/// replication.
+///
+/// `connection` is reused if it is set. It is kept for the next report after a success, and cleared after an
+/// error.
 pub(crate) async fn report_replica(
     dialer: &Dialer,
     connection: &mut Option<Connected>,

@@ -119,10 +119,12 @@ impl ApiError {
     pub fn into_response(self) -> Response {
         let entry =
             |detail: Option<Value>| json!({"code": self.code, "message": self.message, "detail": detail});
-        let mut errors: Vec<_> = self.details.iter().cloned().map(Some).map(entry).collect();
-        if errors.is_empty() {
-            errors.push(entry(None));
-        }
+        // The body has one error for each detail, such as a missing blob, and at least one.
+        let errors: Vec<_> = if self.details.is_empty() {
+            vec![entry(None)]
+        } else {
+            self.details.iter().map(|detail| entry(Some(detail.clone()))).collect()
+        };
         let mut response = Response::new(Body::from(json!({"errors": errors}).to_string()));
         *response.status_mut() = self.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -190,21 +192,7 @@ impl From<StorageError> for ApiError {
             | StorageError::LayoutVersion(_)
             | StorageError::NoCredentials
             | StorageError::NoConditionalWrites
-            | StorageError::InUse(_) => {
-                // Clients must not see paths of this machine; the operator finds them in the log.
-                tracing::error!(%error, "request failed");
-                let mut api = if is_disk_full(&error) {
-                    ApiError::new(
-                        Code::Unknown,
-                        "the registry's disk is full: free some space or use another --data-dir",
-                    )
-                    .with_status(StatusCode::INSUFFICIENT_STORAGE)
-                } else {
-                    ApiError::new(Code::Unknown, "the registry's storage failed: see the log of the registry")
-                };
-                api.is_storage_failure = true;
-                return api;
-            }
+            | StorageError::InUse(_) => return report_storage_failure(&error),
         };
         ApiError::new(code, error.to_string())
     }
@@ -222,6 +210,20 @@ impl From<AccountError> for ApiError {
         };
         ApiError::new(code, error.to_string())
     }
+}
+
+/// Logs a failure of the store, and returns an error without its details. Clients must not see paths of this
+/// machine; the operator finds them in the log.
+fn report_storage_failure(error: &StorageError) -> ApiError {
+    tracing::error!(%error, "request failed");
+    let mut api = if is_disk_full(error) {
+        ApiError::new(Code::Unknown, "the registry's disk is full: free some space or use another --data-dir")
+            .with_status(StatusCode::INSUFFICIENT_STORAGE)
+    } else {
+        ApiError::new(Code::Unknown, "the registry's storage failed: see the log of the registry")
+    };
+    api.is_storage_failure = true;
+    api
 }
 
 /// Returns whether an error is caused by a full disk.

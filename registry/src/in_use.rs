@@ -14,7 +14,8 @@ use crate::storage::{ExpiredTag, ImageInUse};
 pub struct ClusterImages {
     /// Images that services and single containers use, or would use after a rollback.
     pub in_use: HashSet<ImageInUse>,
-    /// Tags of former previews.
+    /// Tags of former previews. A preview is a temporary stack for a Git branch, and its images have the
+    /// stack's name as their tag.
     pub expired: Vec<ExpiredTag>,
 }
 
@@ -29,8 +30,10 @@ pub async fn fetch_images_in_use(dialer: &Dialer) -> Result<ClusterImages, Contr
 }
 
 /// Returns each combination of a repository and a tag or digest under which this registry may store an image.
-/// The image may have been pushed here: then its host is ignored, because this registry can have several host
-/// names. Or it may be a cached copy from another registry.
+/// For `r.lan/app:1`, there are two repositories:
+///
+/// * `app`, if the image was pushed here. The host is ignored, because this registry can have several names.
+/// * `r.lan/app`, if the image is a cached copy from another registry.
 fn find_references(name: &str) -> Vec<ImageInUse> {
     // No registry contains an image with an invalid name.
     let Ok(image) = name.parse::<ImageName>() else { return Vec::new() };

@@ -95,40 +95,18 @@ impl Manifest {
             document.schema_version == Some(2) && document.fs_layers.is_none(),
             "schemaVersion must be 2"
         );
-        // Fields of the other type are rejected below. Otherwise clients could disagree whether the same
-        // document is an image or an index (CVE-2021-41190).
-        let violation = |violation: &str| anyhow!("a manifest of type {media_type} {violation}");
-        let mut dependencies = Vec::new();
-        let mut artifact_type = document.artifact_type.filter(|kind| !kind.is_empty());
-        if INDEX_TYPES.contains(&media_type.as_str()) {
-            if document.config.is_some() || document.layers.is_some() {
-                return Err(violation("cannot have config or layers"));
-            }
-            let manifests = document.manifests.ok_or_else(|| violation("needs manifests"))?;
-            for (i, descriptor) in manifests.iter().enumerate() {
-                // In the caches of older versions of BuildKit, an index refers to blobs.
-                let is_manifest = !is_blob(&descriptor.media_type);
-                dependencies.push(parse_dependency(descriptor, is_manifest, || format!("manifest {i}"))?);
-            }
+        let mut dependencies = if INDEX_TYPES.contains(&media_type.as_str()) {
+            list_index_dependencies(&document, &media_type)?
         } else {
-            if document.manifests.is_some() {
-                return Err(violation("cannot have manifests"));
-            }
-            let config = document.config.ok_or_else(|| violation("needs config"))?;
-            let layers = document.layers.ok_or_else(|| violation("needs layers"))?;
-            let is_manifest = false;
-            dependencies.push(parse_dependency(&config, is_manifest, || "the configuration".into())?);
-            for (i, descriptor) in layers.iter().enumerate() {
-                let found = parse_dependency(descriptor, is_manifest, || format!("layer {i}"))?;
-                if !is_foreign(descriptor) {
-                    dependencies.push(found);
-                }
-            }
-            // The specification defines this as the type of an image without an artifact type.
-            artifact_type = artifact_type.or(Some(config.media_type));
-        }
+            list_image_dependencies(&document, &media_type)?
+        };
         dependencies.sort();
         dependencies.dedup();
+        let artifact_type = match document.artifact_type {
+            Some(kind) if !kind.is_empty() => Some(kind),
+            // The specification then uses the type of an image's configuration. An index has none.
+            _ => document.config.map(|config| config.media_type),
+        };
         let subject = match document.subject {
             Some(descriptor) => {
                 let is_manifest = true;
@@ -141,6 +119,50 @@ impl Manifest {
     }
 }
 
+/// Returns the content that an index refers to.
+///
+/// The fields of an image are rejected, because clients could otherwise disagree whether the same document is
+/// an image or an index (CVE-2021-41190).
+fn list_index_dependencies(document: &Document, media_type: &str) -> Result<Vec<Dependency>> {
+    if document.config.is_some() || document.layers.is_some() {
+        return Err(describe_violation(media_type, "cannot have config or layers"));
+    }
+    let manifests =
+        document.manifests.as_ref().ok_or_else(|| describe_violation(media_type, "needs manifests"))?;
+    let mut dependencies = Vec::new();
+    for (i, descriptor) in manifests.iter().enumerate() {
+        // In the caches of older versions of BuildKit, an index refers to blobs.
+        let is_manifest = !is_blob(&descriptor.media_type);
+        dependencies.push(parse_dependency(descriptor, is_manifest, || format!("manifest {i}"))?);
+    }
+    Ok(dependencies)
+}
+
+/// Returns the configuration and the layers of an image, except for layers that are stored elsewhere. The
+/// field of an index is rejected, for the same reason as in `list_index_dependencies`.
+fn list_image_dependencies(document: &Document, media_type: &str) -> Result<Vec<Dependency>> {
+    if document.manifests.is_some() {
+        return Err(describe_violation(media_type, "cannot have manifests"));
+    }
+    let config = document.config.as_ref().ok_or_else(|| describe_violation(media_type, "needs config"))?;
+    let layers = document.layers.as_ref().ok_or_else(|| describe_violation(media_type, "needs layers"))?;
+    let is_manifest = false;
+    let mut dependencies = vec![parse_dependency(config, is_manifest, || "the configuration".into())?];
+    for (i, descriptor) in layers.iter().enumerate() {
+        let layer = parse_dependency(descriptor, is_manifest, || format!("layer {i}"))?;
+        if !is_foreign(descriptor) {
+            dependencies.push(layer);
+        }
+    }
+    Ok(dependencies)
+}
+
+fn describe_violation(media_type: &str, violation: &str) -> anyhow::Error {
+    anyhow!("a manifest of type {media_type} {violation}")
+}
+
+/// Returns the media type from the header `Content-Type` or from the document. If both have one, they must
+/// agree.
 fn select_media_type(header: Option<&str>, document: Option<&str>) -> Result<String> {
     let header = header.map(|text| text.split(';').next().unwrap_or_default().trim());
     let media_type = match (header, document) {

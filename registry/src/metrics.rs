@@ -115,7 +115,8 @@ impl Drop for Measurement {
     }
 }
 
-/// Returns the label for a method. Clients can send any word as a method, and each label uses memory.
+/// Returns the label for a method. Unknown methods share one label, because clients can send any word as a
+/// method, and each label uses memory.
 fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
@@ -128,7 +129,8 @@ fn method_label(method: &Method) -> &'static str {
     }
 }
 
-/// Body that counts its bytes, and keeps a guard until it is dropped.
+/// Body that counts its bytes. The body of a response owns the request's `Measurement` as `_guard`, so that
+/// the measurement ends when the body is dropped.
 struct CountedBody<B, G> {
     body: B,
     bytes: IntCounter,

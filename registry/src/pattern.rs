@@ -24,6 +24,7 @@ pub struct PatternError(String);
 impl Pattern {
     /// Returns whether the entire name matches.
     pub fn matches(&self, name: &str) -> bool {
+        // For `a*b*c*d`, `start` is `a`, `middle` is `b*c`, and `end` is `d`.
         let Some((start, rest)) = self.0.split_once('*') else { return self.0 == name };
         let Some(mut remaining) = name.strip_prefix(start) else { return false };
         let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));

@@ -22,7 +22,8 @@ use args::{Args, Command, ServeArgs};
 
 /// Runs the program with the arguments of the process. `version` is the text for `--version`.
 ///
-/// This function is in the library, because the body of an `async fn` is compiled in the crate that polls it.
+/// This function is in the library and not in `main.rs`, because the body of an `async fn` is compiled in the
+/// crate that polls it. This way, the server's code is compiled with the library.
 #[must_use]
 pub fn run_program(version: &'static str) -> ExitCode {
     let matches = Args::command().version(version).get_matches();
@@ -68,8 +69,8 @@ async fn serve(args: ServeArgs) -> Result<()> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     warn_of_access(&args, scheme);
     let mut server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
-    // Other processes can collect garbage in the same storage. They read from these records what they have to
-    // keep.
+    // `wharf-registry gc` and other replicas can collect garbage in the same store. These two records tell
+    // them which tags are immutable, and which cluster they have to ask for the images in use.
     collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
     collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
     let replication = start_replication(&mut server, &args, cluster.as_ref()).await?;
@@ -161,8 +162,7 @@ fn warn_of_access(args: &ServeArgs, scheme: &str) {
 fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Option<Arc<ServerConfig>>> {
     let credentials = cluster.map(|cluster| &cluster.credentials);
     if let (Some(certificate), Some(key)) = (&args.tls_cert, &args.tls_key) {
-        // With `credentials`, clients can identify themselves by certificates of the cluster in this case
-        // too.
+        // `credentials` lets clients still identify themselves with certificates of the cluster.
         return certificate::load_server_config(certificate, key, credentials).map(Some);
     }
     if args.plain_http {

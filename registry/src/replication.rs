@@ -39,10 +39,11 @@ pub(crate) struct Replication {
     host: String,
     /// Address and store ID of this replica.
     replica: RegistryReplica,
-    /// Random ID of this process. Journal positions and times start at zero in each process, so those that a
-    /// standby sends back are only valid together with this ID.
-    run: String,
+    /// Random ID of this process. Positions (the counts of changes to the store) and times start at zero in
+    /// each process, so those that a standby sends back are only valid together with this ID.
+    process_id: String,
     started: Instant,
+    /// State of this replica that is kept on the disk.
     record: tokio::sync::Mutex<Record>,
     role: Mutex<Role>,
     /// Primary that this replica copies; `None` unless it is a standby.
@@ -82,15 +83,18 @@ impl Replication {
     ) -> Result<Self> {
         let record = Record::load(&storage, &cluster)?;
         let is_replicated = record.roles.as_ref().is_some_and(|roles| roles.is_replicated);
-        let host = standby_for
-            .or_else(|| is_replicated.then(|| record.host.clone()))
-            .unwrap_or_else(|| address.clone());
+        let host = match standby_for {
+            Some(host) => host,
+            // After a failover, the registry's name may be the address of another replica.
+            None if is_replicated => record.host.clone(),
+            None => address.clone(),
+        };
         // A registry that has never had a standby serves at once, so that it works without controllers. A
         // new, empty store waits for the leader instead: it may replace a lost disk, and would tell clients
-        // that their images do not exist.
+        // that their images do not exist. `record.host` is empty until a leader has accepted the store.
         let is_new = record.host.is_empty() && is_empty(&storage).await?;
-        let is_single = host == address && !is_replicated && !is_new;
-        let role = if is_single {
+        let serves_at_once = host == address && !is_replicated && !is_new;
+        let role = if serves_at_once {
             Role::Primary(Box::new(Primary::new(RegistryRoles::default(), Duration::ZERO)))
         } else {
             Role::Unknown
@@ -100,7 +104,7 @@ impl Replication {
             cluster,
             host,
             replica: RegistryReplica { address, store: record.store.clone() },
-            run: Uuid::new_v4().to_string(),
+            process_id: Uuid::new_v4().to_string(),
             started: Instant::now(),
             record: record.into(),
             role: Mutex::new(role),
@@ -121,6 +125,7 @@ impl Replication {
     }
 }
 
+/// Returns whether the store has neither images nor accounts.
 async fn is_empty(storage: &Storage) -> Result<bool> {
     Ok(!storage.has_images().await? && storage.records(ACCOUNT_RECORDS).await?.is_empty())
 }

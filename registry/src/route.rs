@@ -61,14 +61,15 @@ impl Route {
         };
         Some(match self {
             Route::Health | Route::Ready | Route::Metrics | Route::Token | Route::Password => return None,
+            // `answer_standby` also checks that a request for replication comes from a registry.
             Route::Version | Route::Replication => Permission::LogIn,
             Route::Accounts | Route::Account(_) => Permission::ManageAccounts,
             Route::Catalog => Permission::Use(Action::Pull, ALL_REPOSITORIES),
             Route::Tags(repo) | Route::Referrers(repo, _) | Route::Untagged(repo) => {
                 Permission::Use(Action::Pull, repo.as_str())
             }
-            // The reference is a tag, because only digests contain a colon. Agents may delete some tags, but
-            // no manifests.
+            // A reference without a colon is a tag. Deleting a tag is a separate action, because nodes may
+            // delete some tags, but no manifests.
             Route::Manifest(repo, reference) if action == Action::Delete && !reference.contains(':') => {
                 Permission::Use(Action::DeleteTag, repo.as_str())
             }
@@ -136,6 +137,8 @@ pub fn parse(path: &str) -> Result<Route, RouteError> {
     if let Some(name) = rest.strip_suffix("/blobs/uploads/").or_else(|| rest.strip_suffix("/blobs/uploads")) {
         return Ok(Route::Uploads(name.parse()?));
     }
+    // The other paths end with an ID, a tag or a digest. For `shop/web/manifests/1.0`, `parent` is
+    // `shop/web/manifests`.
     let (parent, last) = rest.rsplit_once('/').ok_or(RouteError::Unknown)?;
     if let Some(name) = parent.strip_suffix("/blobs/uploads") {
         return Ok(Route::Upload(name.parse()?, last.to_owned()));

@@ -138,8 +138,8 @@ impl Server {
     pub async fn run(self, stop: impl Future<Output = ()>) {
         let purge = tokio::spawn(purge_uploads(self.storage()));
         let api = Arc::new(self.api);
-        let watched = Arc::clone(&api);
-        let watch = tokio::spawn(async move { watched.access.members().watch().await });
+        let api_for_members = Arc::clone(&api);
+        let watch_members = tokio::spawn(async move { api_for_members.access.members().watch().await });
         let connections = Connections::new(MAX_CONNECTIONS, api.metrics.connections.clone());
         let mut listener = match self.tls {
             Some(config) => Listener::Tls(tls_incoming_of_member(self.listener, config, self.credentials)),
@@ -147,6 +147,7 @@ impl Server {
         };
         let mut stop = pin!(stop);
         loop {
+            // `add` waits while all connections are busy, so it has to be interruptible by `stop` too.
             let next = async {
                 let (stream, client) = listener.next().await?;
                 Ok::<_, io::Error>((stream, client, connections.add().await))
@@ -173,7 +174,7 @@ impl Server {
         }
         drop(listener);
         purge.abort();
-        watch.abort();
+        watch_members.abort();
         // Requests that take longer end with the program.
         if tokio::time::timeout(STOP_TIMEOUT, connections.close_all()).await.is_err() {
             tracing::warn!("aborted requests that did not finish in time");
@@ -218,7 +219,8 @@ impl Listener {
     }
 }
 
-/// Handles the requests of a connection in the background.
+/// Handles the requests of a connection in the background. `state` is the connection's entry in
+/// `Connections`, which asks it to close when the server stops or needs room for another client.
 fn serve_connection<S>(api: Arc<Api>, stream: S, client: Client, http2: bool, state: Connection)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -257,13 +259,13 @@ where
         };
         if result.is_none() {
             connection.as_mut().graceful_shutdown();
-        }
-        // Wait as long as requests are running. An idle connection that does not close within `STOP_TIMEOUT`
-        // is dropped.
-        while result.is_none() {
-            result = tokio::time::timeout(STOP_TIMEOUT, connection.as_mut()).await.ok();
-            if state.is_idle() {
-                break;
+            // Wait as long as requests are running. An idle connection that does not close within
+            // `STOP_TIMEOUT` is dropped.
+            loop {
+                result = tokio::time::timeout(STOP_TIMEOUT, connection.as_mut()).await.ok();
+                if result.is_some() || state.is_idle() {
+                    break;
+                }
             }
         }
         if let Some(Err(error)) = result {

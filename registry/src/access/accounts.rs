@@ -1,4 +1,5 @@
-//! Accounts of users and robots, stored as records that all replicas of the registry share.
+//! Accounts that exist only in the registry, for people and for programs such as CI jobs. Each account is a
+//! *record*: a small named object in the registry's store, which all replicas share.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -31,8 +32,8 @@ pub struct AccountName(String);
 impl FromStr for AccountName {
     type Err = AccountError;
 
-    /// Parses a name. Only characters for names of records are allowed, because the account's record has the
-    /// same name. They do not include the colon, which ends the user name in basic authentication.
+    /// Parses a name. The account's record has the same name, so only characters that are valid in names of
+    /// records are allowed. This also excludes the colon, which ends the user name in basic authentication.
     fn from_str(text: &str) -> Result<Self, AccountError> {
         let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         let is_valid = text.len() <= MAX_NAME_LENGTH
@@ -84,14 +85,26 @@ pub enum NewPassword {
     Chosen(String),
 }
 
+/// New password after hashing.
+struct HashedPassword {
+    hash: String,
+    /// The password itself if the registry has generated it, so that it can be shown once.
+    generated: Option<String>,
+}
+
 impl NewPassword {
-    /// Returns the password's hash, and the password itself if it was generated.
-    async fn create(self) -> Result<(String, Option<String>), PasswordError> {
+    /// Generates the password if necessary, and hashes it.
+    async fn create(self) -> Result<HashedPassword, PasswordError> {
         match self {
-            NewPassword::Chosen(password) => Ok((password::hash(password).await?, None)),
+            NewPassword::Chosen(password) => {
+                Ok(HashedPassword { hash: password::hash(password).await?, generated: None })
+            }
             NewPassword::Generated => {
                 let password = password::generate()?;
-                Ok((password::hash(password.clone()).await?, Some(password)))
+                Ok(HashedPassword {
+                    hash: password::hash(password.clone()).await?,
+                    generated: Some(password),
+                })
             }
         }
     }
@@ -184,8 +197,8 @@ impl Accounts {
         grants: Grants,
         password: NewPassword,
     ) -> Result<Option<String>, AccountError> {
-        let (password_hash, generated) = password.create().await?;
-        let content = encode(&Account { password_hash, grants });
+        let HashedPassword { hash, generated } = password.create().await?;
+        let content = encode(&Account { password_hash: hash, grants });
         let is_created = self.storage.create_record(RECORD_KIND, &name.0, content.into()).await?;
         self.cache.lock().remove(name);
         if is_created { Ok(generated) } else { Err(AccountError::Exists(name.clone())) }
@@ -206,7 +219,8 @@ impl Accounts {
         let mut account = self.read(name).await?.ok_or_else(|| AccountError::Unknown(name.clone()))?;
         let mut generated = None;
         if let Some(password) = password {
-            (account.password_hash, generated) = password;
+            account.password_hash = password.hash;
+            generated = password.generated;
         }
         if let Some(grants) = change.grants {
             account.grants = grants;

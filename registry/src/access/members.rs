@@ -1,9 +1,12 @@
-//! Cached list of the cluster's members.
+//! Cached list of the cluster's members: its controllers, nodes, registries and admins.
 //!
 //! A certificate stays valid after its machine was removed, so the registry polls the controllers for the
 //! current members and the revoked certificates. The response also lists the images that each node is pushing
 //! now, because a node may change no other repository (ADR 22). While no controller responds, the last known
 //! members keep their access.
+//!
+//! The cluster serves Docker's API at its *Docker endpoint*. The images that users have there are kept in
+//! this registry, in the *shared* repositories below `docker/`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,13 +24,13 @@ use crate::cluster::{ControllerError, fetch_members};
 
 /// Interval between requests for the members, and so the time until a removed machine is refused.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
-/// Minimum interval, if requests of clients need newer information.
+/// Shortest interval between requests for the members, which limits the updates that clients trigger.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time for a response.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which a node keeps its push rights after the last response of a controller.
 const PUSH_LIFETIME: Duration = Duration::from_secs(15);
-/// Registry in names of which only the repository matters.
+/// Dummy host for building or parsing an image name of which only the repository is needed.
 const ANY_REGISTRY: &str = "registry.invalid";
 
 /// Repositories that a node may change.
@@ -37,8 +40,7 @@ pub(crate) enum PushRights {
     Requested {
         /// Repositories to push to.
         repositories: HashSet<String>,
-        /// Set if the node may push to all repositories of the cluster's Docker endpoint, and delete their
-        /// tags.
+        /// Set if the node may push to all shared repositories, and delete their tags.
         manages_shared: bool,
     },
     /// The controllers have an older version, which does not say what nodes push.
@@ -52,7 +54,8 @@ impl Default for PushRights {
 }
 
 impl PushRights {
-    /// Returns whether the node may do this, in addition to pulling.
+    /// Returns whether these rights allow a change of a repository. The result is false for pulls, which
+    /// nodes may make without any push rights.
     pub(crate) fn allows(&self, action: Action, repository: &str) -> bool {
         let is_shared = is_shared_repository(repository);
         match (action, self) {
@@ -60,12 +63,16 @@ impl PushRights {
                 repositories.contains(repository) || (*manages_shared && is_shared)
             }
             (Action::DeleteTag, PushRights::Requested { manages_shared, .. }) => *manages_shared && is_shared,
+            // Older controllers do not say what is requested, so all that a node can need is allowed.
             (Action::Push, PushRights::Unknown) => true,
             (Action::DeleteTag, PushRights::Unknown) => is_shared,
             (Action::Pull | Action::Delete, _) => false,
         }
     }
 
+    /// Collects the repositories for the pushes that the leader has requested from a node. A request names
+    /// ordinary `images`, and `stored_images` for the Docker endpoint. Its `store_access` says whether the
+    /// node only adds images to that endpoint, or also removes them.
     fn from_requests(requests: &[v1::PushRequest]) -> Self {
         let mut repositories = HashSet::new();
         for request in requests {
@@ -80,32 +87,34 @@ impl PushRights {
     }
 }
 
-/// Returns the repository of an image in this registry. Only Docker Hub is known to be another registry,
-/// because this one can have several host names.
+/// Returns the repository of an image, or `None` if the name is invalid or on Docker Hub. Any other host in
+/// the name may be this registry, which can have several host names.
 fn find_repository(name: &str) -> Option<String> {
     let name = ImageName::parse_with_default(name, ANY_REGISTRY).ok()?;
     (name.registry() != "docker.io").then(|| name.repository().to_owned())
 }
 
-/// Returns the repository of an image of the cluster's Docker endpoint.
+/// Returns the shared repository that stores an image of the Docker endpoint:
+/// `docker/docker.io/library/nginx` for `nginx`.
 fn find_shared_repository(name: &str) -> Option<String> {
     Some(build_shared_name(ANY_REGISTRY, &name.parse().ok()?).ok()?.repository().to_owned())
 }
 
 /// Returns the repository in which the cluster's Docker endpoint stores images by their ids.
 fn find_repository_of_ids() -> Option<String> {
-    // The id only determines the tag.
+    // The id only determines the tag, so any digest will do.
     Some(build_shared_name_from_id(ANY_REGISTRY, &Digest::of(b"")).ok()?.repository().to_owned())
 }
 
 /// Last response of the controllers.
 enum Membership {
-    /// The registry was just started, and no controller has responded yet.
-    Nothing,
+    /// The registry has just started, and its first request to the controllers has not ended yet.
+    NotAsked,
     /// No controller can be reached since the registry was started, so all certificates are accepted.
     Unreachable,
     /// The controllers have an older version, which does not list the members.
     Unsupported,
+    /// A controller has listed the members.
     Members {
         controllers: HashSet<String>,
         nodes: HashMap<String, Arc<PushRights>>,
@@ -116,13 +125,14 @@ enum Membership {
 }
 
 impl Membership {
-    /// Returns the push rights of a member, or `None` if it was removed. The default rights allow no push;
-    /// they only matter for nodes.
+    /// Returns the push rights of a member, or `None` if it was removed or revoked. Push rights only matter
+    /// for nodes, so other members get the default, which is empty.
     fn find(&self, role: Role, id: &str) -> Option<Arc<PushRights>> {
         match (self, role) {
+            // Users are not members. The module `users` checks them.
             (_, Role::User) => None,
             (Membership::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
-            (Membership::Nothing | Membership::Unreachable, _) => Some(Arc::default()),
+            (Membership::NotAsked | Membership::Unreachable, _) => Some(Arc::default()),
             (Membership::Members { revoked, .. }, Role::Admin | Role::Registry) => {
                 let is_revoked = revoked
                     .iter()
@@ -173,7 +183,7 @@ pub(crate) struct Members {
 
 impl Members {
     pub(super) fn new(dialer: Option<Dialer>) -> Self {
-        Members { dialer, known: RwLock::new(Membership::Nothing), attempts: Mutex::default() }
+        Members { dialer, known: RwLock::new(Membership::NotAsked), attempts: Mutex::default() }
     }
 
     /// Keeps the members up to date. Never returns.
@@ -184,8 +194,10 @@ impl Members {
         }
     }
 
-    /// Returns the rights of the machine with this identity, or `None` if it was removed from the cluster.
-    /// `wanted` is the change that it requests, if any.
+    /// Returns the push rights of the member with this identity, or `None` if it was removed from the
+    /// cluster. `wanted` is the change of a repository that it requests, if any.
+    ///
+    /// If the cached answer would lead to a refusal, the controllers are asked again first.
     pub(super) async fn find(
         &self,
         role: Role,
@@ -193,21 +205,22 @@ impl Members {
         wanted: Option<(Action, &str)>,
     ) -> Option<Arc<PushRights>> {
         let requested = Instant::now();
-        let is_sufficient = |rights: &Arc<PushRights>| {
-            match wanted {
-                // Only a node's rights to push and to delete tags can appear with a newer response.
-                Some((action, repository)) if role == Role::Agent && action != Action::Delete => {
-                    rights.allows(action, repository)
-                }
-                _ => true,
+        // A newer response can only add a node's rights to push and to delete tags. For everything else, the
+        // cached rights are as good as new ones.
+        let is_sufficient = |rights: &PushRights| match wanted {
+            Some((action, repository)) if role == Role::Agent && action != Action::Delete => {
+                rights.allows(action, repository)
             }
+            _ => true,
         };
         {
             let known = self.known.read();
-            let found = known.find(role, id);
-            let is_known = !matches!(*known, Membership::Nothing);
-            if is_known && found.as_ref().is_some_and(is_sufficient) {
-                return found;
+            let has_asked = !matches!(*known, Membership::NotAsked);
+            if has_asked
+                && let Some(rights) = known.find(role, id)
+                && is_sufficient(&rights)
+            {
+                return Some(rights);
             }
         }
         // The machine may have joined, or the leader may have requested the push, since the last update.
@@ -215,14 +228,16 @@ impl Members {
         self.known.read().find(role, id)
     }
 
-    /// Requests the members, unless another caller has done this since `needed_since`.
+    /// Requests the members from the controllers. Does nothing if another request has started at or after
+    /// `needed_since`, or if the last request has failed recently.
     async fn update(&self, needed_since: Instant) {
         let Some(dialer) = &self.dialer else { return };
         let mut attempts = self.attempts.lock().await;
-        // After a failure, requests of clients would otherwise wait for one timeout after the other.
-        if attempts.last.is_some_and(|last| last >= needed_since)
-            || attempts.retry_at.is_some_and(|at| Instant::now() < at)
-        {
+        let is_up_to_date = attempts.last.is_some_and(|last| last >= needed_since);
+        // Without the pause after a failure, each waiting client would add another timeout for those behind
+        // it.
+        let is_backing_off = attempts.retry_at.is_some_and(|at| Instant::now() < at);
+        if is_up_to_date || is_backing_off {
             return;
         }
         if let Some(last) = attempts.last {
@@ -253,7 +268,7 @@ impl Members {
                     );
                 }
                 let mut known = self.known.write();
-                if matches!(*known, Membership::Nothing) {
+                if matches!(*known, Membership::NotAsked) {
                     *known = Membership::Unreachable;
                 }
             }

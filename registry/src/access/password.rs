@@ -72,7 +72,8 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Checks passwords, and remembers the correct ones for a short time.
 pub(super) struct PasswordChecker {
-    /// Digests of hashes with their correct passwords, and the time until which they are remembered.
+    /// Expiry time of each recently verified pair of a hash and a password. The key is the pair's `digest`,
+    /// so that no password stays in memory.
     remembered: Mutex<HashMap<[u8; 32], Instant>>,
     parallel_checks: Semaphore,
 }
@@ -95,15 +96,7 @@ impl PasswordChecker {
         let Ok(_permit) = self.parallel_checks.acquire().await else { return false };
         let expected = hash.map(str::to_owned);
         let password = password.to_owned();
-        let check = move || match expected {
-            Some(hash) => PasswordHash::new(&hash)
-                .is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok()),
-            None => {
-                let _ = hash_with_salt(&password, b"no such account");
-                false
-            }
-        };
-        let is_correct = run_blocking(check).await.unwrap_or(false);
+        let is_correct = run_blocking(move || verify(expected.as_deref(), &password)).await.unwrap_or(false);
         if is_correct && let Some(key) = key {
             self.remember(key);
         }
@@ -126,7 +119,19 @@ impl PasswordChecker {
     }
 }
 
-/// Returns a digest of a hash and a password. The hash contains a random salt, and changes with the password.
+/// Returns whether a password has this hash. Blocks for the time of one Argon2 computation.
+fn verify(hash: Option<&str>, password: &str) -> bool {
+    let Some(hash) = hash else {
+        // The result is not needed. Hashing only takes the same time as the check for an existing account.
+        let _ = hash_with_salt(password, b"no such account");
+        return false;
+    };
+    PasswordHash::new(hash)
+        .is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
+}
+
+/// Returns the key under which a verified password is remembered. It includes the stored hash, so an entry no
+/// longer matches after the account's password has changed.
 fn digest(hash: &str, password: &str) -> [u8; 32] {
     let mut context = Context::new(&SHA256);
     context.update(hash.as_bytes());

@@ -105,16 +105,17 @@ pub(crate) enum Sender {
     Member { identity: Arc<Identity>, pushes: Arc<PushRights> },
     /// Account, identified by its password or by a token. A token is limited to `scopes`.
     Account { name: AccountName, grants: Grants, scopes: Option<Vec<Scope>> },
-    /// User of the cluster. `rights` is the controllers' answer about changing the repository `checked`, if
-    /// there is one.
-    User { rights: Arc<RegistryRights>, checked: Option<String>, scopes: Option<Vec<Scope>> },
+    /// User of the cluster, whose `rights` come from the controllers. If the request changes a repository,
+    /// `checked_repository` names it, and `rights.refusal` is the reason why the user may not change it, or
+    /// empty. A token is limited to `scopes`.
+    User { rights: Arc<RegistryRights>, checked_repository: Option<String>, scopes: Option<Vec<Scope>> },
 }
 
 impl Sender {
     /// Returns the reason why the sender does not have a permission.
     pub(crate) fn explain_denial(&self, needed: Permission<'_>) -> String {
         match self {
-            Sender::User { rights, checked: Some(_), .. } if !rights.refusal.is_empty() => {
+            Sender::User { rights, checked_repository: Some(_), .. } if !rights.refusal.is_empty() => {
                 rights.refusal.clone()
             }
             _ => format!("{self} may not {needed}"),
@@ -149,7 +150,12 @@ pub(crate) enum Decision {
     Denied,
 }
 
-/// Decides whether the sender has a permission.
+/// Decides whether the sender has a permission. What `anonymous` allows is allowed for everyone. Beyond that:
+///
+/// * controllers, admins and registries may do everything
+/// * nodes may pull everything, and make the changes that the leader has requested
+/// * accounts may use the repositories in their grants
+/// * users of the cluster may pull everything, and make the changes that the controllers allow
 pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permission<'_>) -> Decision {
     let is_open = match anonymous {
         AnonymousAccess::None => false,
@@ -167,6 +173,7 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
         Sender::Anonymous { .. } => Decision::Unauthenticated,
         Sender::Member { identity, pushes } => match identity.role {
             Role::Controller | Role::Admin | Role::Registry => Decision::Allowed,
+            // The certificate of a user is identified as `Sender::User`, so this does not occur.
             Role::User => Decision::Denied,
             Role::Agent => decide_for_node(pushes, needed),
         },
@@ -177,12 +184,14 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
                 apply_scopes(grants.allows(action, repository), scopes.as_deref(), action, repository)
             }
         },
-        Sender::User { rights, checked, scopes } => match needed {
+        Sender::User { rights, checked_repository, scopes } => match needed {
             Permission::LogIn => Decision::Allowed,
+            // Scopes only cover repositories, so a token cannot manage accounts, even if it is an admin's.
             Permission::ManageAccounts if rights.is_admin && scopes.is_none() => Decision::Allowed,
             Permission::ManageAccounts => Decision::Denied,
             Permission::Use(action, repository) => {
-                let may_change = checked.as_deref() == Some(repository) && rights.refusal.is_empty();
+                let may_change =
+                    checked_repository.as_deref() == Some(repository) && rights.refusal.is_empty();
                 apply_scopes(action == Action::Pull || may_change, scopes.as_deref(), action, repository)
             }
         },
@@ -195,7 +204,8 @@ fn decide_for_node(pushes: &PushRights, needed: Permission<'_>) -> Decision {
     match needed {
         Permission::LogIn | Permission::Use(Action::Pull, _) => Decision::Allowed,
         Permission::Use(action @ (Action::Push | Action::DeleteTag), repository) => {
-            // For other pushes, users of the node can log in with an account.
+            // A refused change gets a challenge instead of a denial, because a user on the node can log in
+            // with an account.
             if pushes.allows(action, repository) { Decision::Allowed } else { Decision::Unauthenticated }
         }
         Permission::Use(Action::Delete, _) | Permission::ManageAccounts => Decision::Denied,

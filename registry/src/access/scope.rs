@@ -30,7 +30,7 @@ impl Scope {
             return Some(Scope { repository: ALL_REPOSITORIES.to_owned(), actions: vec!["pull".to_owned()] });
         }
         let (repository, actions) = text.strip_prefix("repository:")?.rsplit_once(':')?;
-        // The name `*` would give access to the list of repositories.
+        // `*` is the internal name for the list of repositories, which clients have to request as `CATALOG`.
         if repository == ALL_REPOSITORIES {
             return None;
         }

@@ -15,7 +15,7 @@ use super::password::random_bytes;
 use super::scope::Scope;
 use crate::storage::{Storage, StorageError};
 
-/// Kind and name of the record that contains the key.
+/// Kind and name of the record (a small named object in the store) that contains the key.
 const RECORD_KIND: &str = "keys";
 const RECORD_NAME: &str = "tokens";
 const KEY_BYTES: usize = 32;
@@ -25,7 +25,7 @@ pub(crate) const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// Content of a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claims {
-    /// Account, or none for a client without an identity.
+    /// Account of the registry. `None` for a user of the cluster, and for an anonymous client.
     pub(super) account: Option<TokenAccount>,
     /// User of the cluster, instead of an account of the registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,8 @@ pub(super) struct ClusterUser {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TokenAccount {
     pub(super) name: AccountName,
-    /// Identifies the account's password. The token becomes invalid when the password changes.
+    /// Digest of the account's password hash, not the password. The token becomes invalid when the password
+    /// changes.
     pub(super) password: String,
 }
 

@@ -18,7 +18,7 @@ const OCTET_STREAM: &str = "application/octet-stream";
 
 pub(super) async fn get(storage: &Storage, repo: &RepoName, digest: &Digest, parts: &Parts) -> ApiResult {
     let header = parts.headers.get(RANGE).and_then(|value| value.to_str().ok());
-    // Only a range requires that the size is known before the blob is opened.
+    // The size of the blob is only needed in advance for a range, so other requests skip that lookup.
     let range = if header.is_some() { find_range(storage, repo, digest, header).await? } else { None };
     let status = if range.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let blob = storage.blob(repo, digest, range).await?;
@@ -58,8 +58,8 @@ async fn find_range(
     }
 }
 
-/// Returns the size of a blob. Clients that push check in this way which blobs exist, so garbage collection
-/// keeps the blob for its grace period.
+/// Returns the size of a blob. A client that pushes an image asks this to skip the blobs that exist, and then
+/// relies on them. So `confirm_blob` protects the blob from garbage collection for another grace period.
 pub(super) async fn head(storage: &Storage, repo: &RepoName, digest: &Digest) -> ApiResult {
     let size = storage.confirm_blob(repo, digest).await?;
     Ok(empty_response(

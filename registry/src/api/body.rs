@@ -53,10 +53,10 @@ pub(super) async fn read(body: &mut Body, limit: usize) -> Result<Option<Bytes>,
     Ok(Some(content.freeze()))
 }
 
-/// Reads the rest of a body after an error. If the connection were closed while the client is still sending,
-/// the client would report a broken pipe instead of the response. This is not needed if the client waits for
-/// a response before it sends the body.
+/// Reads and discards the rest of a body after an error, up to a limit. If the connection were closed while
+/// the client is still sending, the client would report a broken pipe instead of the response.
 pub(super) async fn drain(parts: &Parts, body: &mut Body) {
+    // With `Expect: 100-continue`, the client waits for a response before it sends the body.
     if parts.headers.contains_key(EXPECT) {
         return;
     }

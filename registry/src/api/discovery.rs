@@ -1,4 +1,5 @@
-//! Lists repositories, tags and referrers.
+//! Lists repositories, tags, untagged manifests and referrers, in pages. A *referrer* is a manifest, such as
+//! a signature, that names another manifest as its `subject`.
 
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, LINK};

@@ -22,8 +22,9 @@ pub(super) async fn get(storage: &Storage, repo: &RepoName, reference: &str) -> 
     Ok(respond(storage.pull_manifest(repo, &parse_existing_reference(reference)?).await?))
 }
 
-/// Returns the same response as [`get`]; the server omits its body. Clients that push check in this way which
-/// manifests exist, so garbage collection then keeps the manifest for some time.
+/// Returns the same response as [`get`]; the server omits its body. A client that pushes an image asks this
+/// to skip the manifests that exist, and then relies on them. So `confirm_manifest` protects the manifest
+/// from garbage collection for another grace period.
 pub(super) async fn head(storage: &Storage, repo: &RepoName, reference: &str) -> ApiResult {
     Ok(respond(storage.confirm_manifest(repo, &parse_existing_reference(reference)?).await?))
 }
@@ -33,6 +34,7 @@ fn respond(stored: StoredManifest) -> Response {
     response_with_headers(StatusCode::OK, headers, stored.content.into())
 }
 
+/// Stores a manifest. `reference` is either the tag to set, or the digest that the content must have.
 pub(super) async fn put(
     storage: &Storage,
     repo: &RepoName,
@@ -75,8 +77,8 @@ pub(super) async fn put(
     Ok(response)
 }
 
-/// Returns the tags in the parameters `tag`, which a push by digest sets. With a tag in the path, the digest
-/// would always use SHA-256.
+/// Returns the tags that a push by digest sets with `?tag=a&tag=b`. This lets a client tag a manifest with a
+/// SHA-512 digest, whereas a push by tag always uses SHA-256.
 fn parse_tags(parts: &Parts) -> Result<Vec<Tag>, ApiError> {
     let parameters = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let names = parameters.filter(|(key, _)| key == "tag").map(|(_, name)| name);
@@ -93,7 +95,8 @@ pub(super) async fn delete(storage: &Storage, repo: &RepoName, reference: &str) 
     Ok(empty_response(StatusCode::ACCEPTED, [(CONTENT_DIGEST, digest.to_string())]))
 }
 
-/// Parses the reference of an existing manifest. An invalid reference cannot belong to any manifest.
+/// Parses the reference of a manifest to read or delete. No manifest can have an invalid reference, so the
+/// error is "unknown manifest".
 fn parse_existing_reference(reference: &str) -> Result<Reference, ApiError> {
     reference.parse().map_err(|error: crate::name::NameError| {
         ApiError::new(Code::ManifestUnknown, format!("there is no such manifest: {error}"))

@@ -20,7 +20,9 @@ pub(super) fn parse_range(header: Option<&str>, size: u64) -> RequestedRange {
         return RequestedRange::All;
     };
     let range = match (parse_number(first.trim()), parse_number(last.trim())) {
+        // `FIRST-LAST` includes both ends.
         (Some(first), Some(last)) if first <= last => first..last.saturating_add(1).min(size),
+        // `FIRST-` means up to the end.
         (Some(first), None) if last.trim().is_empty() => first..size,
         // `-N` means the last N bytes.
         (None, Some(suffix)) if first.trim().is_empty() => size.saturating_sub(suffix)..size,

@@ -1,8 +1,9 @@
-//! Applies the rules of replication (see `crate::replication`) to HTTP requests.
+//! Applies the rules of replication (see `crate::replication`) to HTTP requests. One replica of a registry is
+//! the *primary*, and the others are *standbys*, which copy its store.
 //!
 //! * Only the primary serves clients, and only while it holds a lease. A standby responds with status 503.
 //! * The response to a change is delayed until the standbys have copied the change, so that it survives a
-//!   failover.
+//!   failover. This wait is the *commit*.
 //!
 //! There are two exceptions. Every replica answers requests about its own process, such as health checks. And
 //! members of the cluster can pull by digest from every replica that has the content.
@@ -42,26 +43,34 @@ impl Api {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_upload = matches!(route, Route::Uploads(_) | Route::Upload(..));
         // This guard postpones a planned change of the primary while a blob is transferred.
-        let _transfer = (is_upload || matches!(route, Route::Blob(..))).then(|| replication.begin_transfer());
+        let is_transfer = is_upload || matches!(route, Route::Blob(..));
+        let _transfer = if is_transfer { Some(replication.begin_transfer()) } else { None };
         if !replication.may_serve() && self.is_stored_for_member(client, &route, parts).await {
             return self.respond(client, route, parts, body).await;
         }
         // Uploads of blobs need no commit: the commit of the image's manifest covers all earlier changes,
-        // including its blobs.
+        // including its blobs. Requests for tokens and passwords only use POST to send credentials.
         let must_commit = !is_read && !is_upload && !matches!(route, Route::Token | Route::Password);
+        // `admit` waits for the lease. The epoch identifies this term as primary, so that the commit fails if
+        // the primary has changed in the meantime.
         let epoch = replication.admit().await.map_err(|error| refuse(&error))?;
         let response = self.respond(client, route, parts, body).await?;
         if must_commit {
             replication.commit(epoch).await.map_err(|error| refuse(&error))?;
         } else if is_upload && response.status() == StatusCode::CREATED {
+            // A blob is complete. Waiting here keeps the standbys from falling behind during a large push.
             replication.wait_for_standbys(epoch).await;
         }
         Ok(response)
     }
 
-    /// Returns whether a member of the cluster requests, by digest and with only its certificate, content
-    /// that this store has. Such a request needs no lease, so that nodes can pull while the controllers are
-    /// down. This is safe even if the store is outdated: a digest always refers to the same content, and the
+    /// Returns whether a request can be served without a lease, so that nodes can pull while the controllers
+    /// are down. This is the case if:
+    ///
+    /// * it gets a blob or manifest by digest, and this store has that content, and
+    /// * its sender is identified only by a certificate of the cluster.
+    ///
+    /// This is safe even if the store is outdated: a digest always refers to the same content, and the
     /// permissions of a certificate do not come from the store.
     async fn is_stored_for_member(&self, client: &Client, route: &Route, parts: &Parts) -> bool {
         if parts.method != Method::GET

@@ -35,16 +35,7 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
             (parse_form(parts.uri.query().unwrap_or_default().as_bytes()), basic_credentials(&parts.headers))
         }
         Method::POST => {
-            let received = tokio::time::timeout(FORM_TIMEOUT, body::read(body, MAX_FORM_BYTES)).await;
-            let received = received.map_err(|_| {
-                ApiError::new(Code::Unknown, "the form was not received in time")
-                    .with_status(StatusCode::REQUEST_TIMEOUT)
-            })?;
-            let form = received?.ok_or_else(|| {
-                ApiError::new(Code::SizeInvalid, format!("the form has more than {MAX_FORM_BYTES} bytes"))
-                    .with_status(StatusCode::PAYLOAD_TOO_LARGE)
-            })?;
-            let fields = parse_form(&form);
+            let fields = receive_form(body).await?;
             let credentials = read_form_credentials(&fields)?;
             (fields, Some(credentials))
         }
@@ -53,6 +44,7 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
     // A request with several scopes repeats the field, or separates them by spaces.
     let scopes: Vec<&str> =
         fields.iter().filter(|(name, _)| name == "scope").map(|(_, value)| value.as_str()).collect();
+    // Attempts are throttled by client address. Only a successful one frees its permit at once.
     let permit = api.logins.acquire(client.addr.ip()).await;
     let issued =
         api.access.issue_token(client.certificate.as_ref(), credentials.as_ref(), &scopes.join(" ")).await;
@@ -64,6 +56,7 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
         convert_login_error(error)
     })?;
     permit.mark_successful();
+    // This lifts the listener's limits for anonymous connections.
     client.admission.mark_authenticated();
     // Clients expect the token under one of these names.
     let mut response = json_response(&json!({
@@ -84,6 +77,20 @@ pub(super) async fn issue_password(access: &Access, client: &Client) -> ApiResul
     let mut response = json_response(&json!({ "password": password, "expires_in": lifetime.as_secs() }));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+/// Reads the form in the body of a request, with limits on its size and time.
+async fn receive_form(body: &mut Body) -> Result<Vec<(String, String)>, ApiError> {
+    let received = tokio::time::timeout(FORM_TIMEOUT, body::read(body, MAX_FORM_BYTES)).await;
+    let received = received.map_err(|_| {
+        ApiError::new(Code::Unknown, "the form was not received in time")
+            .with_status(StatusCode::REQUEST_TIMEOUT)
+    })?;
+    let form = received?.ok_or_else(|| {
+        ApiError::new(Code::SizeInvalid, format!("the form has more than {MAX_FORM_BYTES} bytes"))
+            .with_status(StatusCode::PAYLOAD_TOO_LARGE)
+    })?;
+    Ok(parse_form(&form))
 }
 
 fn parse_form(text: &[u8]) -> Vec<(String, String)> {

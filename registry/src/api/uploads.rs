@@ -29,8 +29,10 @@ pub(super) struct StartQuery {
 impl StartQuery {
     /// Returns the repository from which the client wants to mount a blob.
     pub(super) fn source(&self) -> Option<RepoName> {
-        self.mount.as_ref()?;
-        self.from.as_ref()?.parse().ok()
+        match (&self.mount, &self.from) {
+            (Some(_), Some(from)) => from.parse().ok(),
+            _ => None,
+        }
     }
 }
 
@@ -54,6 +56,11 @@ pub(super) struct FinishQuery {
     digest: Option<String>,
 }
 
+/// Handles the first request for a blob. Depending on the query, it:
+///
+/// * mounts the blob from another repository (`mount` and `from`); if that lacks it, the next cases apply
+/// * starts an upload whose content follows in other requests (no `digest`)
+/// * stores the whole blob from its body (`digest`)
 pub(super) async fn start(
     storage: &Storage,
     repo: &RepoName,
@@ -61,7 +68,6 @@ pub(super) async fn start(
     parts: &Parts,
     body: &mut Body,
 ) -> ApiResult {
-    // Protocol: if the blob cannot be mounted, this request starts an upload instead.
     if let (Some(mount), Some(from)) = (&query.mount, &query.from) {
         let digest = parse_digest(mount)?;
         let from = from.parse()?;
@@ -69,7 +75,7 @@ pub(super) async fn start(
             return Ok(blob_response(repo, &digest));
         }
     }
-    // Without a digest, the content follows in other requests.
+
     let Some(expected_digest) = query.digest else {
         let algorithm = query.upload.algorithm()?;
         let id = storage.start_upload(repo).await?;
@@ -81,7 +87,7 @@ pub(super) async fn start(
     match storage.append_and_finish(repo, id, chunk, body::stream(body), &expected_digest).await {
         Ok(()) => Ok(blob_response(repo, &expected_digest)),
         Err(error) => {
-            // The client did not receive the upload's ID, so it cannot resume the upload.
+            // The client did not receive the upload's ID and cannot resume it, so the upload is removed.
             match storage.cancel_upload(repo, id).await {
                 // After some errors, such as a wrong digest, the storage has already removed the upload.
                 Ok(()) | Err(StorageError::UploadUnknown) => {}

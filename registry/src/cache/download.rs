@@ -111,9 +111,9 @@ impl Downloads {
         let (writer, spool) = spool::create(&self.directory).map_err(DownloadError::from)?;
         running.insert(key.clone(), spool.clone());
         let downloads = Arc::clone(self);
-        let copy = spool.clone();
+        let storage_reader = spool.clone();
         tokio::spawn(async move {
-            futures::join!(downloads.receive(&blob, &writer), downloads.store(&blob, copy));
+            futures::join!(downloads.receive(&blob, &writer), downloads.store(&blob, storage_reader));
             downloads.running.lock().await.remove(&key);
         });
         Ok(BlobCopy::Downloading(spool))
@@ -127,20 +127,23 @@ impl Downloads {
         }
     }
 
-    /// Receives a blob from its registry. Continues after interruptions.
+    /// Receives a blob from its registry into the spool. After an interruption, continues at the same offset.
+    /// Gives up after a permanent error, or after too many attempts without new data, and passes the error to
+    /// the readers.
     async fn receive(&self, blob: &RemoteBlob, writer: &SpoolWriter) {
         let mut delays = RETRY_DELAYS.build();
         loop {
-            let previous = writer.received();
+            let received_before = writer.received();
             let Err(error) = self.receive_part(blob, writer).await else { return };
             // The connection may fail after the last byte.
             if writer.is_complete() {
                 return;
             }
-            if writer.received() > previous {
+            if writer.received() > received_before {
                 delays = RETRY_DELAYS.build();
             }
-            // Only errors of the other registry can be temporary.
+            // Only errors of the other registry can be temporary, unless it says that the blob is missing or
+            // not accessible (`denies_image`).
             let is_permanent = match &error {
                 DownloadError::Registry(error) => error.denies_image(),
                 _ => true,
@@ -155,6 +158,7 @@ impl Downloads {
         }
     }
 
+    /// Makes one attempt to receive the rest of a blob.
     async fn receive_part(&self, blob: &RemoteBlob, writer: &SpoolWriter) -> Result<(), DownloadError> {
         let registry = blob.image.registry();
         let protocol_error = |what: &str| {
@@ -165,21 +169,23 @@ impl Downloads {
         };
         let credentials = self.client.stored_credentials(registry).await;
         let offset = writer.received();
-        let mut received =
+        let mut response =
             self.client.open_blob(&blob.image, &blob.digest, offset, credentials.as_ref()).await?;
-        if received.size > self.max_blob {
+        // This is the size of the whole blob, not of the rest.
+        let size = response.size;
+        if size > self.max_blob {
             return Err(DownloadError::TooLarge(self.max_blob));
         }
-        if !writer.set_size(received.size) {
+        if !writer.set_size(size) {
             return Err(protocol_error("the size of a blob has changed"));
         }
-        while let Some(data) = received.bytes.try_next().await? {
-            if writer.received() + data.len() as u64 > received.size {
+        while let Some(data) = response.bytes.try_next().await? {
+            if writer.received() + data.len() as u64 > size {
                 return Err(protocol_error("it sent more data than announced"));
             }
             writer.write(data).await?;
         }
-        if writer.received() < received.size {
+        if writer.received() < size {
             return Err(protocol_error("it sent less data than announced"));
         }
         Ok(())
@@ -190,7 +196,7 @@ impl Downloads {
         // The download reports its own errors.
         let Ok(size) = spool.size().await else { return };
         match self.upload(blob, spool, size).await {
-            // `Body`: the download has failed.
+            // `Body` means that the download has failed, which `receive` has logged.
             Ok(()) | Err(StorageError::Body(_)) => {}
             Err(error) => {
                 tracing::warn!(repository = %blob.repository, digest = %blob.digest, %error, "cannot store a downloaded blob");
@@ -207,7 +213,7 @@ impl Downloads {
         let content = spool.read(size).map_err(|error| StorageError::Body(error.into())).boxed();
         let stored =
             self.storage.append_and_finish(&blob.repository, upload, chunk, content, &blob.digest).await;
-        // Content with a wrong digest is deleted with its upload.
+        // A failed upload is removed. After a wrong digest, the storage has done that itself.
         if !matches!(stored, Ok(()) | Err(StorageError::DigestMismatch { .. })) {
             self.storage.cancel_upload(&blob.repository, upload).await?;
         }

@@ -1,4 +1,7 @@
-//! Copies of manifests from other registries.
+//! Copies manifests from other registries, for the pull-through cache.
+//!
+//! Each copy has a *record* (`CachedImage`) with the digest that its tag refers to, the time at which the
+//! other registry was last asked about the tag, and the time of its last use.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -58,6 +61,24 @@ pub(super) struct RemoteManifest<'a> {
     pub(super) reference: &'a Reference,
 }
 
+/// Copy of a manifest in the store.
+struct StoredCopy {
+    digest: Digest,
+    record: CachedImage,
+}
+
+impl StoredCopy {
+    /// Describes a manifest that was just downloaded. Its record is not saved yet.
+    fn new(manifest: &RemoteManifest<'_>, digest: Digest) -> Self {
+        StoredCopy { digest, record: CachedImage::new(manifest.repository, manifest.reference, &digest) }
+    }
+
+    /// Notes in the record that the other registry was asked at the time `now`.
+    fn checked_at(self, now: SystemTime) -> Self {
+        StoredCopy { digest: self.digest, record: self.record.checked_at(now) }
+    }
+}
+
 /// Copies manifests.
 pub(super) struct ManifestCopies {
     storage: Arc<Storage>,
@@ -74,23 +95,24 @@ impl ManifestCopies {
         ManifestCopies { storage, client, tag_lifetime, locks: KeyedLocks::default() }
     }
 
-    /// Makes sure that a manifest is stored, and returns its digest. If the other registry fails, uses an
-    /// older copy.
+    /// Makes sure that a manifest is stored, and returns its digest.
+    ///
+    /// * A copy is used as it is if it was requested by digest, or if its tag was checked recently.
+    /// * For an older copy, the other registry is asked about the tag. If it is unavailable, the copy is
+    ///   used.
+    /// * Without a copy, the manifest is downloaded.
     pub(super) async fn copy(&self, manifest: &RemoteManifest<'_>) -> Result<Digest, CopyError> {
         let key = (manifest.repository.clone(), manifest.reference.to_string());
         let _lock = self.locks.lock(key).await;
         let now = SystemTime::now();
         let stored_record = records::find(&self.storage, manifest.repository, manifest.reference).await?;
-        let (digest, image) = match self.find_copy(manifest, stored_record.clone()).await? {
-            Some((digest, image)) if image.is_current(self.tag_lifetime, now) => (digest, image),
-            Some((digest, image)) => self.check_tag(manifest, digest, image, now).await?,
-            None => {
-                let digest = self.download(manifest).await?;
-                let image = CachedImage::new(manifest.repository, manifest.reference, &digest);
-                (digest, image.checked_at(now))
-            }
+        let copy = match self.find_copy(manifest, stored_record.clone()).await? {
+            Some(copy) if copy.record.is_current(self.tag_lifetime, now) => copy,
+            Some(copy) => self.check_tag(manifest, copy, now).await?,
+            None => StoredCopy::new(manifest, self.download(manifest).await?).checked_at(now),
         };
-        if let Err(error) = image.save_use(stored_record.as_ref(), &self.storage, now).await {
+        let StoredCopy { digest, record } = copy;
+        if let Err(error) = record.save_use(stored_record.as_ref(), &self.storage, now).await {
             tracing::warn!(image = %manifest.image, %error, "cannot record the use of a cached image");
         }
         Ok(digest)
@@ -102,9 +124,9 @@ impl ManifestCopies {
         &self,
         manifest: &RemoteManifest<'_>,
         stored_record: Option<CachedImage>,
-    ) -> Result<Option<(Digest, CachedImage)>, StorageError> {
-        let image = match (stored_record, manifest.reference) {
-            (Some(image), _) => image,
+    ) -> Result<Option<StoredCopy>, StorageError> {
+        let record = match (stored_record, manifest.reference) {
+            (Some(record), _) => record,
             // The manifest may have been stored for a client that requested a tag. Its digest then has no
             // record yet.
             (None, Reference::Digest(digest)) => {
@@ -112,39 +134,34 @@ impl ManifestCopies {
             }
             (None, Reference::Tag(_)) => return Ok(None),
         };
-        let Some(digest) = image.digest() else { return Ok(None) };
+        let Some(digest) = record.digest() else { return Ok(None) };
         match self.storage.manifest(manifest.repository, &Reference::Digest(digest)).await {
-            Ok(_) => Ok(Some((digest, image))),
+            Ok(_) => Ok(Some(StoredCopy { digest, record })),
             Err(StorageError::ManifestUnknown(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Asks the other registry which manifest a tag refers to now, and returns that manifest's digest with
-    /// the updated record. `digest` and `image` belong to the existing copy, which is returned if the other
-    /// registry is unavailable.
+    /// Asks the other registry which manifest a tag refers to now, and returns the copy of that manifest.
+    /// Returns the `existing` copy if the other registry is unavailable.
     async fn check_tag(
         &self,
         manifest: &RemoteManifest<'_>,
-        digest: Digest,
-        image: CachedImage,
+        existing: StoredCopy,
         now: SystemTime,
-    ) -> Result<(Digest, CachedImage), CopyError> {
+    ) -> Result<StoredCopy, CopyError> {
         let registry = manifest.image.registry();
-        let checked = tokio::time::timeout(CHECK_TIMEOUT, self.update(manifest, &digest)).await;
+        let checked = tokio::time::timeout(CHECK_TIMEOUT, self.update(manifest, &existing.digest)).await;
         let checked = checked.unwrap_or_else(|_| Err(CopyError::TimedOut { registry: registry.to_owned() }));
         match checked {
-            Ok(latest) if latest == digest => Ok((digest, image.checked_at(now))),
-            Ok(latest) => {
-                let image = CachedImage::new(manifest.repository, manifest.reference, &latest);
-                Ok((latest, image.checked_at(now)))
-            }
+            Ok(latest) if latest == existing.digest => Ok(existing.checked_at(now)),
+            Ok(latest) => Ok(StoredCopy::new(manifest, latest).checked_at(now)),
             Err(error) if error.denies_image() => Err(error),
             Err(error) => {
                 tracing::warn!(image = %manifest.image, %error, "using an older copy of an image");
                 // The failed check is recorded too, so that the next clients do not wait for the unavailable
                 // registry until `tag_lifetime` has passed again.
-                Ok((digest, image.checked_at(now)))
+                Ok(existing.checked_at(now))
             }
         }
     }
@@ -152,7 +169,7 @@ impl ManifestCopies {
     /// Returns the digest that a tag refers to now, and downloads the manifest if it differs from `stored`.
     async fn update(&self, manifest: &RemoteManifest<'_>, stored: &Digest) -> Result<Digest, CopyError> {
         let credentials = self.client.stored_credentials(manifest.image.registry()).await;
-        // Rate limits do not count this request.
+        // Asking only for the digest does not count towards rate limits, unlike a download.
         let latest = self.client.resolve(manifest.image, credentials.as_ref()).await?;
         if latest == Some(*stored) {
             return Ok(*stored);
@@ -172,6 +189,8 @@ impl ManifestCopies {
             Reference::Digest(digest) => *digest,
             Reference::Tag(_) => Digest::of(&received.bytes),
         };
+        // The image may be private, so its repository is marked as cached first, which hides it from
+        // anonymous clients.
         records::add_repository(&self.storage, manifest.repository).await?;
         self.storage.put_cached_manifest(manifest.repository, &parsed, received.bytes, &digest).await?;
         tracing::info!(image = %manifest.image, %digest, "stored a copy of an image's manifest");

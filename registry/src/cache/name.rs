@@ -18,22 +18,22 @@ pub(crate) fn local_repository(image: &ImageName) -> Option<RepoName> {
     format!("{}/{}", local_prefix(image.registry()), image.repository()).parse().ok()
 }
 
-/// Returns the first component of the repositories for copies of a registry's images. Host names contain no
-/// underscore, so it is unique.
+/// Returns the first component of the repositories for copies of a registry's images: `r.lan_5000` for
+/// `r.lan:5000`. Host names contain no underscore, so different registries get different prefixes.
 pub(super) fn local_prefix(host: &str) -> String {
     host.to_ascii_lowercase().replace(':', "_")
 }
 
-/// Returns whether `HOST` or `HOST:PORT` can be another machine than the registry's own. Link-local addresses
-/// are not allowed either, because metadata services of cloud providers use them. IPv6 addresses need no
-/// check, because [`local_repository`] rejects them.
+/// Returns whether `HOST` or `HOST:PORT` may be contacted on behalf of a client. It is false for names of
+/// this machine's loopback interface, and for link-local addresses, which the metadata services of cloud
+/// providers use. IPv6 addresses need no check, because [`local_repository`] rejects them.
 pub(super) fn is_remote(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).to_ascii_lowercase();
     match name.parse::<Ipv4Addr>() {
         Ok(address) => !address.is_loopback() && !address.is_link_local() && !address.is_unspecified(),
         Err(_) => {
-            // HTTP clients also accept addresses such as 127.1 and 0x7f000001. No domain name ends like
-            // these.
+            // HTTP clients also accept addresses such as 127.1 and 0x7f000001. The last label of a real
+            // domain name does not begin with a digit, so all such names are refused.
             let last = name.rsplit('.').next().unwrap_or_default();
             last != "localhost" && !last.starts_with(|first: char| first.is_ascii_digit())
         }

@@ -16,30 +16,36 @@ use crate::error::{ApiError, Code};
 use crate::name::RepoName;
 use crate::storage::StorageError;
 
-/// Maximum time for asking again about a public repository. Nodes wait only a few seconds before they ask the
-/// other registry themselves.
+/// Timeout for asking whether a repository is still public. It is short, because the last answer can be used,
+/// and nodes wait only a few seconds before they ask the other registry themselves.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(800);
-/// Maximum time for asking about any other repository.
+/// Timeout for asking about a repository that is not known to be public.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ImageCache {
-    /// Checks that a node may pull from a repository of this registry. `content` is what it requests through
-    /// the cache, and `proof` shows that it has the login.
+    /// Checks that a node may pull from a repository of this registry. It may if one of these is true:
+    ///
+    /// * the repository has no cached copies
+    /// * the cluster has no login for the other registry
+    /// * `proof`, a hash of the login and the repository, shows that the node knows that login
+    /// * the repository is public
+    ///
+    /// `content` is set if the node requests the content through the cache.
     pub(crate) async fn check_node_access(
         &self,
         repository: &str,
         content: Option<&RemoteContent>,
         proof: Option<&str>,
     ) -> Result<(), ApiError> {
-        let (Some((prefix, path)), Ok(local)) = (repository.split_once('/'), repository.parse::<RepoName>())
-        else {
-            return Ok(());
-        };
-        // Nodes can also request a copy directly by its repository in this registry, whose first component is
-        // a host name. Checking the form of the name first saves a request to the store for most other
-        // repositories.
+        // The repository of a copy is `PREFIX/PATH`, such as `docker.io/library/busybox`, where the prefix
+        // stands for the other registry.
+        let Some((prefix, path)) = repository.split_once('/') else { return Ok(()) };
+        let Ok(local) = repository.parse::<RepoName>() else { return Ok(()) };
+        // Nodes can also request a copy directly by that name. Most other repositories do not begin with a
+        // host name (whose port follows a `_`), so checking this first saves a request to the store.
         let may_be_host = prefix == "localhost" || prefix.contains(['.', '_']);
-        if content.is_none() && !(may_be_host && self.has_cached(&local).await?) {
+        let is_copy = content.is_some() || (may_be_host && self.has_cached(&local).await?);
+        if !is_copy {
             return Ok(());
         }
         let has_login = match self.upstreams.find_cluster_login(prefix).await {
@@ -48,6 +54,7 @@ impl ImageCache {
             ClusterLogin::Present(login) => proof.is_some_and(|proof| {
                 Digest::of(proof.as_bytes()) == Digest::of(login.prove(path).as_bytes())
             }),
+            // No controller has responded yet, so the image may be private, and no proof can be checked.
             ClusterLogin::Unknown => false,
         };
         if has_login || self.is_public(&local, content).await? {
@@ -78,18 +85,19 @@ impl ImageCache {
             return Ok(was_public);
         };
         let limit = if was_public { RECHECK_TIMEOUT } else { CHECK_TIMEOUT };
-        let is_public =
-            match tokio::time::timeout(limit, self.upstreams.client().resolve_without_mirrors(image, None))
-                .await
-            {
-                Ok(Ok(_)) => true,
-                // A missing tag says nothing about the repository, so the record stays as it is.
-                Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
-                Ok(Err(error)) if error.denies_image() => false,
-                _ => was_public,
-            };
-        if is_public || was_public {
-            records::set_public(&self.storage, repository, is_public.then_some(now)).await?;
+        // `None` sends the request without a login.
+        let anonymous_request = self.upstreams.client().resolve_without_mirrors(image, None);
+        let is_public = match tokio::time::timeout(limit, anonymous_request).await {
+            Ok(Ok(_)) => true,
+            // A missing tag says nothing about the repository, so the record stays as it is.
+            Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
+            Ok(Err(error)) if error.denies_image() => false,
+            _ => was_public,
+        };
+        if is_public {
+            records::set_public(&self.storage, repository, Some(now)).await?;
+        } else if was_public {
+            records::set_public(&self.storage, repository, None).await?;
         }
         Ok(is_public)
     }

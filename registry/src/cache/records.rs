@@ -1,5 +1,9 @@
-//! Records of cached images, which are copies from other registries: the manifest that a tag refers to, and
-//! the last use. All replicas of this registry share the records.
+//! Bookkeeping of the pull-through cache. It is kept in *records*, which are small named objects in the store
+//! that all replicas of this registry share. There are three kinds:
+//!
+//! * for each cached tag or digest: its manifest, and the times of the last check and the last use
+//! * for each repository that contains copies: a marker
+//! * for each such repository that needs no login: the time at which this was confirmed
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
@@ -50,8 +54,8 @@ impl CachedImage {
         self.digest.parse().ok()
     }
 
-    /// Returns whether the name refers to this manifest without asking the other registry. A digest always
-    /// does; a tag only for the time `tag_lifetime` after the last request.
+    /// Returns whether the record can be used without asking the other registry. A record for a digest always
+    /// can; one for a tag only for the time `tag_lifetime` after the last request.
     pub(super) fn is_current(&self, tag_lifetime: Duration, now: SystemTime) -> bool {
         self.reference == self.digest || to_seconds(now).saturating_sub(self.checked) < tag_lifetime.as_secs()
     }
@@ -123,7 +127,7 @@ pub(super) async fn find_public(
     Ok(seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))))
 }
 
-/// Sets the result of [`find_public`].
+/// Records the time at which a repository was found to need no login. `None` records that it may be private.
 pub(super) async fn set_public(
     storage: &Storage,
     repository: &RepoName,
@@ -168,8 +172,8 @@ fn parse_used(json: &[u8], unused_for: Duration, now: SystemTime) -> Option<Cach
     (to_seconds(now).saturating_sub(image.used) <= unused_for.as_secs()).then_some(image)
 }
 
-/// Returns a name for a record. Names of repositories and tags can contain characters that names of records
-/// cannot.
+/// Returns a hash of the parts as the name of a record, because repositories and tags can contain characters
+/// that names of records cannot.
 fn record_name(parts: &[&str]) -> String {
     Digest::of(parts.join(" ").as_bytes()).hex()
 }

@@ -113,14 +113,13 @@ impl Spool {
 
     /// Waits until more than `offset` bytes are received. Returns their number.
     async fn wait_for_data(&mut self, offset: u64) -> Result<u64, DownloadError> {
-        let has_news = |progress: &Progress| progress.received > offset || progress.failure.is_some();
-        let progress = self.progress.wait_for(has_news).await.map_err(|_| DownloadError::Interrupted)?;
-        match &progress.failure {
-            // Readers still get the data that was received before a failure.
-            _ if progress.received > offset => Ok(progress.received),
-            Some(error) => Err(error.clone()),
-            None => Err(DownloadError::Interrupted),
+        let can_continue = |progress: &Progress| progress.received > offset || progress.failure.is_some();
+        let progress = self.progress.wait_for(can_continue).await.map_err(|_| DownloadError::Interrupted)?;
+        // Readers still get the data that was received before a failure.
+        if progress.received > offset {
+            return Ok(progress.received);
         }
+        Err(progress.failure.clone().unwrap_or(DownloadError::Interrupted))
     }
 }
 

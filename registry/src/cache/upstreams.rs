@@ -1,9 +1,12 @@
-//! Other registries whose images are cached, and access to them.
+//! Decides which other registries (*upstreams*) the pull-through cache may pull from, and keeps the client
+//! and the logins for them.
 //!
-//! Registries are allowed by this registry's own settings, or by the cluster's setting for a cache. The
-//! latter allows all registries for members of the cluster. Accounts (clients that log in with a password)
-//! can only use the registries that the cluster has settings for, because they could otherwise make this
-//! registry connect to any machine. The cluster's logins are only kept in memory.
+//! * The registries in this registry's own settings are allowed for all clients.
+//! * If the cluster has enabled a cache, its members may use any remote registry.
+//! * Other clients may then use only the registries that the cluster has settings for, because they could
+//!   otherwise make this registry connect to any machine.
+//!
+//! The cluster's logins are only kept in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -40,8 +43,8 @@ pub(super) struct ClusterState {
     has_cache: bool,
     /// Registries that the cluster has settings for.
     configured: HashSet<String>,
-    /// Logins by the first component of the repositories for their registries; `None` until a controller has
-    /// responded.
+    /// The cluster's logins, by the prefix of the repositories that hold each registry's copies
+    /// (`local_prefix`). `None` until a controller has responded.
     logins: Option<HashMap<String, wharf_image::Credentials>>,
     requested_at: Option<Instant>,
 }
@@ -59,7 +62,7 @@ impl Upstreams {
         let credentials = settings.cluster.as_ref().map(|cluster| cluster.credentials.get());
         let client = RegistryClient::new(RegistryOptions {
             identity: credentials.as_deref().map(client_identity),
-            // The clients of this registry repeat their requests.
+            // There are no retries here, because the clients of this registry repeat their requests.
             attempts: 1,
             ..RegistryOptions::default()
         });
@@ -112,22 +115,26 @@ impl Upstreams {
     /// Requests the cluster's settings. If no controller responds, the previous settings stay in use.
     async fn update(&self, cluster: &Cluster, state: &mut ClusterState) {
         match tokio::time::timeout(SETTINGS_TIMEOUT, fetch_registries(&cluster.dialer)).await {
-            Ok(Ok(settings)) => {
-                // This setting is the address of the cache, or empty.
-                state.has_cache = !settings.cache.is_empty();
-                let configured = settings.reaches.iter().map(|registry| &registry.host);
-                let logins = settings.logins.iter().map(|login| &login.registry);
-                state.configured = configured.chain(logins).chain([&settings.default]).cloned().collect();
-                let settings = convert_settings(settings, self.docker_config.clone());
-                let logins = settings.logins.iter().map(|(host, login)| (local_prefix(host), login.clone()));
-                state.logins = Some(logins.collect());
-                self.client.update_settings(settings);
-            }
+            Ok(Ok(registries)) => self.apply_settings(registries, state),
             Ok(Err(error)) => tracing::warn!(%error, "cannot update the settings for other registries"),
             Err(_) => tracing::warn!("cannot update the settings for other registries: timed out"),
         }
         state.requested_at = Some(Instant::now());
         self.renew_identity(&cluster.credentials);
+    }
+
+    /// Stores the cluster's settings in `state`, and passes them to the client.
+    fn apply_settings(&self, registries: Registries, state: &mut ClusterState) {
+        // `cache` is the address of the cluster's cache, or empty.
+        state.has_cache = !registries.cache.is_empty();
+        // `reaches` says how to reach some registries, for example without TLS.
+        let with_options = registries.reaches.iter().map(|registry| &registry.host);
+        let with_logins = registries.logins.iter().map(|login| &login.registry);
+        state.configured = with_options.chain(with_logins).chain([&registries.default]).cloned().collect();
+        let settings = convert_settings(registries, self.docker_config.clone());
+        let logins = settings.logins.iter().map(|(host, login)| (local_prefix(host), login.clone()));
+        state.logins = Some(logins.collect());
+        self.client.update_settings(settings);
     }
 
     /// Uses the current certificate for new connections.

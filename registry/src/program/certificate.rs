@@ -58,7 +58,7 @@ async fn reload(files: Files, mut state: FileStates, current: Arc<CurrentCertifi
                 *current.0.write() = Arc::new(certificate);
                 tracing::info!(file = %files.certificate.display(), "read the changed certificate");
             }
-            // This also happens between the changes of the two files.
+            // This also happens briefly when only one of the two files has been replaced yet.
             Err(error) => {
                 tracing::warn!(
                     "cannot use the changed certificate; the previous one stays in use: {error:#}"

@@ -57,8 +57,8 @@ async fn load_immutable_tags(storage: &Storage) -> Result<Vec<Pattern>> {
     serde_json::from_slice(&content).context("cannot read the patterns of immutable tags in the store")
 }
 
-/// Stores the ID of the cluster that the serving registry is a member of. Services of this cluster may use
-/// images of the store, and only its controllers know which ones.
+/// Stores the ID of the cluster that the serving registry is a member of. `check_clusters` then refuses
+/// collections that cannot ask this cluster's controllers which images its services use.
 pub(crate) async fn store_cluster(
     storage: &Storage,
     location: &Location,
@@ -68,8 +68,8 @@ pub(crate) async fn store_cluster(
     if let Some(name) = &own_cluster {
         storage.create_record(CLUSTERS, name, Bytes::new()).await?;
     }
-    // Only one registry can serve a directory. If there are records of other clusters, it has left those
-    // clusters.
+    // Only one registry can serve a directory. So records of other clusters are from clusters that this
+    // registry has left, and are removed. A bucket may be shared with registries of other clusters.
     if matches!(location, Location::Directory(_)) {
         for (name, _) in storage.records(CLUSTERS).await? {
             if Some(&name) != own_cluster.as_ref() {
@@ -86,8 +86,8 @@ fn cluster_record_name(cluster: &Cluster) -> String {
     cluster.credentials.get().identity().cluster.to_ascii_lowercase()
 }
 
-/// Fails if services of a cluster may use images of the store, and this process is no member of that cluster,
-/// so it cannot ask the controllers which images are in use.
+/// Fails if the store has a record of a cluster that this process is not a member of. Services of that
+/// cluster may use images of the store, and this process cannot ask which ones.
 async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<()> {
     let own_cluster = cluster.map(cluster_record_name);
     let clusters = storage.records(CLUSTERS).await?;
@@ -114,7 +114,8 @@ pub(crate) async fn list_untagged(repository: &RepoName, store: &StoreArgs) -> R
 /// Returns the interval between collections, or `None` if they are turned off.
 pub(crate) fn choose_interval(args: &ServeArgs, cluster: Option<&Cluster>) -> Option<Duration> {
     let default = if cluster.is_some() { DEFAULT_INTERVAL } else { Duration::ZERO };
-    Some(args.gc_interval.map_or(default, Into::into)).filter(|interval| !interval.is_zero())
+    let interval: Duration = args.gc_interval.map_or(default, Into::into);
+    if interval.is_zero() { None } else { Some(interval) }
 }
 
 /// Collects garbage at intervals. Never returns.
@@ -166,6 +167,8 @@ async fn collect(
     };
     // Cached images have no tags that would keep them. Their records contain the last use.
     let cache_ttl = retention.cache_ttl.into();
+    // Cached images of other registries have no tags that would keep them, so those that were used recently
+    // count as in use.
     in_use.extend(find_recently_used(storage, cache_ttl, now).await?);
     let options = GarbageOptions { grace, dry_run, retention: retention.retention.clone(), in_use, expired };
     let stats = storage.collect_garbage(&options, now).await?;

@@ -26,10 +26,25 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// of a cluster and the arguments contain none to join.
 pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     let directory = identity_directory(&args.store.data_dir);
+    let Some(credentials) = obtain_credentials(args, &directory).await? else { return Ok(None) };
+    tracing::info!(identity = %credentials.identity(), "the registry is a member of a cluster");
+    let cluster = create_cluster(credentials, &args.join, directory.path())?;
+    // Both tokio tasks run until the process exits, so their handles are dropped.
+    tokio::spawn(save_changed_controllers(cluster.dialer.clone(), directory.path().to_owned()));
+    drop(spawn_renewal(cluster.credentials.clone(), directory, cluster.dialer.clone()));
+    Ok(Some(cluster))
+}
+
+/// Returns the registry's certificate and key.
+///
+/// * A stored certificate is used unless it has expired. It is an error if `--token` is for another cluster.
+/// * Otherwise, the registry joins with `--join` and `--token`. It is an error if only one of them is given.
+/// * Without both options, the result is `None`, or an error if the stored certificate has expired.
+async fn obtain_credentials(args: &ServeArgs, directory: &IdentityDirectory) -> Result<Option<Credentials>> {
     let token = args.token.as_deref().map(str::parse::<JoinToken>).transpose().context("invalid --token")?;
     let stored = directory.load()?;
     if let (Some(stored), Some(token)) = (&stored, &token)
-        && is_foreign_token(token, stored, &directory, &args.join).await?
+        && is_foreign_token(token, stored, directory, &args.join).await?
     {
         bail!(
             "{} contains the identity of another cluster than the token, or one that has missed a whole rotation of the \
@@ -43,21 +58,21 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     let usable = if has_expired { None } else { stored };
     let credentials = match (usable, token) {
         (Some(credentials), _) => {
-            // Clients see the certificate of --tls-cert instead.
+            // With --tls-cert, clients see that certificate, so the names in this one do not matter.
             if args.tls_cert.is_none() {
                 warn_of_missing_names(&credentials, args, directory.path());
             }
             credentials
         }
         (None, Some(token)) if !args.join.is_empty() => {
-            join_cluster(args, &token, &directory).await?.credentials
+            join_cluster(args, &token, directory).await?.credentials
         }
         (None, Some(_)) => bail!("--token requires --join with the address of a controller"),
         (None, None) if !args.join.is_empty() => {
             bail!("--join requires --token: get it with `wharf token show --role registry`")
         }
-        // Without its cluster, the registry could not tell which images services use, and might delete them
-        // as garbage.
+        // Continuing outside the cluster is not safe: the registry could not tell which images services use,
+        // and might delete them as garbage.
         (None, None) if has_expired => bail!(
             "the registry's certificate has expired: to join the cluster again, start it once with --join and --token \
              (get the token with `wharf token show --role registry`); to leave the cluster, remove {}",
@@ -65,12 +80,7 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
         ),
         (None, None) => return Ok(None),
     };
-    tracing::info!(identity = %credentials.identity(), "the registry is a member of a cluster");
-    let cluster = create_cluster(credentials, &args.join, directory.path())?;
-    // Both tasks run until the process exits.
-    tokio::spawn(save_changed_controllers(cluster.dialer.clone(), directory.path().to_owned()));
-    drop(spawn_renewal(cluster.credentials.clone(), directory, cluster.dialer.clone()));
-    Ok(Some(cluster))
+    Ok(Some(credentials))
 }
 
 /// Returns the stored identity of a registry and the cluster's controllers. Returns `None` if the registry is

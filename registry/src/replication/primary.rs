@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
+use wharf_cluster::model::RegistryReplica;
 use wharf_cluster::registry_roles::Primary;
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, Request, encode_part};
@@ -41,7 +42,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 impl Replication {
     /// Waits until this replica may serve a client, and returns the epoch.
     pub(crate) async fn admit(&self) -> Result<u64> {
-        // `None` means that it is not decided yet.
+        // The wait continues (`None`) while the role is unknown, or the primary has no lease.
         let check = || match &*self.role.lock() {
             Role::Primary(primary) => primary.may_serve(self.now()).then(|| Ok(primary.roles().epoch)),
             Role::Other(address) => Some(Err(anyhow!(
@@ -79,16 +80,22 @@ impl Replication {
     }
 
     /// Waits until all changes so far survive a failover. `epoch` is the result of [`Self::admit`].
+    ///
+    /// Fails if the epoch ends, or if standbys are too slow and the leader does not record that in time.
     pub(crate) async fn commit(&self, epoch: u64) -> Result<()> {
         let position = self.storage.position();
         // Count the write on the disk. Replicas compare these numbers to detect a disk that was restored from
         // an older copy.
-        if self.use_primary(epoch, |primary| primary.roles().is_replicated)? {
+        let has_had_standby = self.use_primary(epoch, |primary| primary.roles().is_replicated)?;
+        if has_had_standby {
             let mut record = self.record.lock().await;
+            // Each epoch has its own range of numbers, so its first write skips to the start of that range.
             let writes = record.writes.max(count_writes_before(epoch)).saturating_add(1);
             record.set_writes(writes, &self.storage).await;
+            // This wakes the standbys' queries for changes.
             self.changed.notify_waiters();
         }
+        // `acknowledge` is true once every standby that could take over has copied up to `position`.
         let check = || match self.use_primary(epoch, |primary| primary.acknowledge(position)) {
             Ok(true) => Some(Ok(())),
             Ok(false) => None,
@@ -111,6 +118,7 @@ impl Replication {
     pub(crate) async fn wait_for_standbys(&self, epoch: u64) {
         let position = self.storage.position();
         self.changed.notify_waiters();
+        // The wait also ends if this replica is no longer the primary.
         let is_over = || self.use_primary(epoch, |primary| primary.acknowledge(position)).unwrap_or(true);
         self.wait_for(COPY_TIMEOUT, || is_over().then_some(())).await;
     }
@@ -118,6 +126,7 @@ impl Replication {
     /// Returns the response to the request of a standby.
     pub(crate) async fn answer_standby(&self, request: &[u8]) -> Result<Vec<u8>> {
         let Request { standby, epoch, query } = serde_json::from_slice(request)?;
+        // This fails if the store's directory has disappeared, which must not be copied as an empty store.
         self.storage.find_replica_file()?;
         let is_known = self.use_primary(epoch, |primary| primary.roles().standbys.contains(&standby))?;
         ensure!(is_known, "the leader has not announced this standby yet");
@@ -125,29 +134,19 @@ impl Replication {
             // The standby echoes the time in the previous response. This proves that it still followed this
             // primary at that time, which extends the lease.
             Query::Heartbeat { received } => {
-                if let Some((_, sent)) =
-                    received.filter(|(run, sent)| *run == self.run && *sent <= self.now())
+                if let Some((process_id, sent)) = received
+                    && process_id == self.process_id
+                    && sent <= self.now()
                 {
                     self.use_primary(epoch, |primary| primary.record_heartbeat(&standby, sent))?;
                 }
-                Ok(serde_json::to_vec(&(&self.run, self.now()))?)
+                Ok(serde_json::to_vec(&(&self.process_id, self.now()))?)
             }
             Query::Changes { copied } => {
-                // A cursor from an earlier process of the primary is meaningless. Without a cursor, the
-                // response has no paths, and the standby compares all objects.
-                let copied = copied.filter(|cursor| cursor.run == self.run);
-                if let Some(Cursor { position, .. }) = copied {
-                    self.use_primary(epoch, |primary| primary.record_copy(&standby, position))?;
-                    self.changed.notify_waiters();
-                    self.wait_for(POLL_TIMEOUT, || (self.storage.position() != position).then_some(())).await;
-                }
-                // The paths are read after the cursor, so that they include every change up to the cursor's
-                // position.
-                let writes = self.record.lock().await.writes;
-                let cursor = Cursor { run: self.run.clone(), position: self.storage.position(), writes };
-                let paths = copied.and_then(|copied| self.storage.list_changes(copied.position));
-                Ok(serde_json::to_vec(&Changes { cursor, paths })?)
+                let changes = self.wait_for_changes(&standby, epoch, copied).await?;
+                Ok(serde_json::to_vec(&changes)?)
             }
+            // One page of all objects, each with a version that changes with its content.
             Query::Versions { after } => {
                 let versions = self.storage.list_versions().await?.into_iter();
                 let page: BTreeMap<_, _> =
@@ -156,6 +155,33 @@ impl Replication {
             }
             Query::Part { path, offset } => Ok(encode_part(self.storage.read_part(&path, offset).await?)),
         }
+    }
+
+    /// Records how far a standby has `copied`, waits up to `POLL_TIMEOUT` for a change after that, and
+    /// returns the changed paths. Without a valid cursor, returns at once and without paths, so that the
+    /// standby compares all objects.
+    async fn wait_for_changes(
+        &self,
+        standby: &RegistryReplica,
+        epoch: u64,
+        copied: Option<Cursor>,
+    ) -> Result<Changes> {
+        let copied_position = match copied {
+            Some(cursor) if cursor.run == self.process_id => Some(cursor.position),
+            // A position from an earlier process of the primary is meaningless.
+            _ => None,
+        };
+        if let Some(position) = copied_position {
+            self.use_primary(epoch, |primary| primary.record_copy(standby, position))?;
+            // This wakes the commits that wait for this standby.
+            self.changed.notify_waiters();
+            self.wait_for(POLL_TIMEOUT, || (self.storage.position() != position).then_some(())).await;
+        }
+        // The paths are read after the cursor, so that they include every change up to the cursor's position.
+        let writes = self.record.lock().await.writes;
+        let cursor = Cursor { run: self.process_id.clone(), position: self.storage.position(), writes };
+        let paths = copied_position.and_then(|position| self.storage.list_changes(position));
+        Ok(Changes { cursor, paths })
     }
 
     /// Calls `action` with the primary's state. Fails if this replica is not the primary of `epoch`.

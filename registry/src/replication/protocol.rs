@@ -24,8 +24,8 @@ pub(super) const PAGE_OBJECTS: usize = 20_000;
 pub(super) struct Request {
     /// Sender.
     pub(super) standby: RegistryReplica,
-    /// Number of changes of the primary, as known to the standby. The primary rejects requests for another
-    /// epoch than its own.
+    /// Number of times that another replica has become the primary, as far as the standby knows. The primary
+    /// rejects requests for another epoch than its own.
     pub(super) epoch: u64,
     pub(super) query: Query,
 }

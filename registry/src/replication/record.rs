@@ -37,12 +37,10 @@ impl Record {
         let bytes = if_exists(std::fs::read(&path)).with_context(describe)?;
         let stored =
             bytes.map(|bytes| serde_json::from_slice::<Record>(&bytes)).transpose().with_context(describe)?;
-        let stored = stored.filter(|record| record.cluster == cluster);
-        Ok(stored.unwrap_or_else(|| Record {
-            cluster,
-            store: Uuid::new_v4().to_string(),
-            ..Record::default()
-        }))
+        match stored {
+            Some(record) if record.cluster == cluster => Ok(record),
+            _ => Ok(Record { cluster, store: Uuid::new_v4().to_string(), ..Record::default() }),
+        }
     }
 
     pub(super) async fn save(&self, storage: &Storage) -> Result<()> {
@@ -77,7 +75,7 @@ pub(super) fn count_writes_before(epoch: u64) -> u64 {
 
 /// Returns whether a store is the copy of another store, so that only its primary may change it.
 pub(crate) fn is_standby(storage: &Storage, cluster: &Cluster) -> bool {
-    // A bucket has no record.
+    // Loading fails for a store in a bucket, which has no such file and is never a standby.
     Record::load(storage, cluster)
         .is_ok_and(|record| record.roles.is_some_and(|roles| roles.primary.store != record.store))
 }

@@ -21,10 +21,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replication {
-    /// Asks for the role before the first client is served. A store that believes it has no standbys may have
-    /// been restored from a backup that was made before the first standby joined.
+    /// Asks for the role before the first client is served. Even a store without standbys has to ask: it may
+    /// have been restored from a backup that was made before the first standby joined, and so be outdated.
     pub(crate) async fn report_at_start(&self) {
-        // The following reports log the error.
+        // An error is ignored here. If it persists, `report_at_intervals` logs it.
         let _ = timeout(START_TIMEOUT, self.report(&mut None)).await;
     }
 
@@ -45,7 +45,12 @@ impl Replication {
         }
     }
 
-    /// Sends one report, and applies the roles in the response.
+    /// Sends one report, and applies the roles in the response:
+    ///
+    /// 1. If another replica is the primary, stops serving.
+    /// 2. Saves the roles, if they list this replica.
+    /// 3. Starts or stops copying the primary.
+    /// 4. If this replica is the primary, renews its lease.
     async fn report(&self, connection: &mut Option<Connected>) -> Result<()> {
         let sent_at = self.now();
         let request = self.create_report().await?;
@@ -59,15 +64,17 @@ impl Replication {
             *self.role.lock() = Role::Other(roles.primary.address.clone());
         }
         if is_listed && let Err(error) = self.store_roles(&roles).await {
-            // After a change of the primary, a replica that cannot save its role must not serve.
+            // Once there has been a failover (epoch 1 or later), a replica that cannot save its role must not
+            // serve, even if it is the primary.
             if roles.epoch > 0 {
                 *self.role.lock() = Role::Other(roles.primary.address.clone());
             }
             return Err(error);
         }
         self.set_followed_primary(&roles);
-        // A store of the same lineage is a copy of the primary's store, possibly an old one. Any other store
-        // may have the only copy of an image.
+        // A *lineage* identifies one history of a registry's content. A store of the same lineage is a copy
+        // of the primary's store, possibly an old one. Any other store may have the only copy of an image, so
+        // the leader does not list it, and this error tells the operator why.
         let is_copy =
             self.record.lock().await.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage);
         ensure!(
@@ -87,6 +94,7 @@ impl Replication {
         let followed = is_standby
             .then(|| FollowedPrimary { address: roles.primary.address.clone(), epoch: roles.epoch });
         self.followed.send_if_modified(|current| {
+            // An unchanged value must not notify `follow_primaries`, which would restart the copying.
             let is_changed = *current != followed;
             *current = followed;
             is_changed
@@ -94,7 +102,8 @@ impl Replication {
     }
 
     async fn create_report(&self) -> Result<ReportReplicaRequest> {
-        // Fails if the store has disappeared, which must not be reported as an empty store.
+        // This call fails if the store's directory has disappeared, which must not be reported as an empty
+        // store.
         self.storage.find_replica_file()?;
         let is_empty = is_empty(&self.storage).await?;
         let record = self.record.lock().await.clone();
@@ -113,6 +122,7 @@ impl Replication {
             Role::Primary(primary) => {
                 // Version 0 means that the leader has not sent any roles to this process yet.
                 request.is_starting = primary.roles().version == 0;
+                // These standbys keep up with the writes, so the leader may let one of them take over.
                 request.in_sync = primary.propose_in_sync(self.now()).into_iter().map(Into::into).collect();
             }
             Role::Unknown => request.is_starting = true,
@@ -124,26 +134,33 @@ impl Replication {
     /// Saves the roles on the disk if they have changed.
     async fn store_roles(&self, roles: &RegistryRoles) -> Result<()> {
         let mut record = self.record.lock().await;
-        let next = Record { host: self.host.clone(), roles: Some(roles.clone()), ..record.clone() };
-        if next == *record {
+        let updated = Record { host: self.host.clone(), roles: Some(roles.clone()), ..record.clone() };
+        if updated == *record {
             return Ok(());
         }
+        // The epoch of a registry that has never had a standby is `None`, so the first standby counts as a
+        // change.
         let find_epoch = |roles: &RegistryRoles| roles.is_replicated.then_some(roles.epoch);
-        match next.save(&self.storage).await {
+        let is_same_epoch = record.roles.as_ref().and_then(find_epoch) == find_epoch(roles);
+        if let Err(error) = updated.save(&self.storage).await {
+            if !is_same_epoch {
+                return Err(error);
+            }
             // Within the epoch that is already saved, a failure is tolerated, so that a registry with a full
             // disk keeps working.
-            Err(error) if record.roles.as_ref().and_then(find_epoch) == find_epoch(roles) => {
-                tracing::warn!("{error:#}");
-            }
-            saved => saved?,
+            tracing::warn!("{error:#}");
         }
-        *record = next;
+        *record = updated;
         Ok(())
     }
 
     /// Handles a response without roles, in which case no standby can take over. Continues as a primary
-    /// without standbys if this replica was the last primary, or has the registry's own address. Fails
-    /// otherwise.
+    /// without standbys if:
+    ///
+    /// * the registry has had standbys, and this replica was its last primary, or
+    /// * it has never had any, and this replica's address is the registry's name.
+    ///
+    /// Fails otherwise.
     async fn continue_alone(&self, sent_at: Duration) -> Result<()> {
         let saved_roles = self.record.lock().await.roles.clone().filter(|roles| roles.is_replicated);
         let is_primary = match &saved_roles {
@@ -155,6 +172,8 @@ impl Replication {
             "the cluster knows no primary of this name: compare --standby-for with wharf registry ls"
         );
         let mut record = self.record.lock().await;
+        // Saving the name marks the store as accepted, so that `Replication::open` no longer treats it as
+        // new.
         if record.host.is_empty() {
             record.host.clone_from(&self.host);
             record.save(&self.storage).await?;

@@ -37,27 +37,34 @@ impl Replication {
         loop {
             let primary = followed.borrow_and_update().clone();
             let follow = async {
-                let Some(FollowedPrimary { address, epoch }) = primary else {
-                    return std::future::pending().await;
-                };
-                tracing::info!(registry = self.host, primary = address, epoch, "this replica is a standby");
-                let identity = Some(client_identity(&self.cluster.credentials.get()));
-                let client = RegistryClient::new(RegistryOptions { identity, ..RegistryOptions::default() });
-                let standby = Standby { own: self, client, address, epoch, copied: None, compared: None };
-                // Heartbeats go on during a long copy.
-                tokio::select! {
-                    () = standby.clone().run() => {}
-                    () = standby.send_heartbeats() => {}
+                if let Some(primary) = primary {
+                    self.follow_primary(primary).await;
                 }
-                // Copying has stopped because the primary is outdated. Wait for another primary.
+                // This replica is not a standby, or has refused to copy an outdated primary. It waits for
+                // another primary.
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                // A replica that knows of a new epoch must not renew the lease of the former primary.
+                // A change is checked first, because a standby that knows of a new primary must not renew the
+                // lease of the former one.
                 biased;
                 _ = followed.changed() => {}
                 () = follow => {}
             }
+        }
+    }
+
+    /// Copies one primary, and sends heartbeats to it. Returns only if the primary's store is older than this
+    /// one.
+    async fn follow_primary(&self, FollowedPrimary { address, epoch }: FollowedPrimary) {
+        tracing::info!(registry = self.host, primary = address, epoch, "this replica is a standby");
+        let identity = Some(client_identity(&self.cluster.credentials.get()));
+        let client = RegistryClient::new(RegistryOptions { identity, ..RegistryOptions::default() });
+        let standby = Standby { own: self, client, address, epoch, copied: None, compared: None };
+        // Heartbeats go on during a long copy.
+        tokio::select! {
+            () = standby.clone().run() => {}
+            () = standby.send_heartbeats() => {}
         }
     }
 }
@@ -76,6 +83,7 @@ struct Standby<'a> {
     client: RegistryClient,
     /// Address of the primary.
     address: String,
+    /// Number of this primary's term. It increases with each failover.
     epoch: u64,
     /// State of the primary's store up to which everything is copied; `None` at first.
     copied: Option<Cursor>,
@@ -110,6 +118,8 @@ impl Standby<'_> {
         }
     }
 
+    /// Sends heartbeats forever. Each one echoes the primary's previous response, which renews the primary's
+    /// lease from the time of that response.
     async fn send_heartbeats(&self) {
         let mut received = None;
         loop {
@@ -123,22 +133,25 @@ impl Standby<'_> {
     /// Waits for the next changes of the primary, and copies them.
     async fn copy_changes(&mut self) -> Result<()> {
         let Replication { storage, cluster, record, .. } = self.own;
-        // Fails if the local store has disappeared.
+        // This call fails if the directory of the local store has disappeared.
         storage.find_replica_file()?;
         // The certificate may have been renewed.
         self.client.replace_identity(&client_identity(&cluster.credentials.get()))?;
         let response = self.ask(Query::Changes { copied: self.copied.clone() }).await?;
         let Changes { cursor, paths } = serde_json::from_slice(&response)?;
-        let writes = record.lock().await.writes;
-        // Only writes of the present epoch show that the primary is outdated. Additional writes of earlier
-        // epochs were never acknowledged.
-        ensure!(writes <= cursor.writes.max(count_writes_before(self.epoch)), PrimaryIsOlder);
+        // Writes are numbered, and each epoch has its own range of numbers. If this store has a later write
+        // of the present epoch than the primary, the primary has lost data. Additional writes of earlier
+        // epochs do not count, because they were never acknowledged.
+        let own_writes = record.lock().await.writes;
+        let primary_writes = cursor.writes.max(count_writes_before(self.epoch));
+        ensure!(own_writes <= primary_writes, PrimaryIsOlder);
         // If this replica was the primary before, requests from that time can still change the local store.
-        // Only a comparison of all objects undoes such changes.
+        // `position` counts such local changes, and only a comparison of all objects undoes them.
         let local_position = storage.position();
         let is_comparison_current = self.compared.is_some_and(|last| {
             last.local_position == local_position && last.finished_at.elapsed() < COMPARE_INTERVAL
         });
+        // Without `paths`, the primary does not know what has changed.
         let must_compare = paths.is_none() || !is_comparison_current;
         storage.copy_objects(self, paths.unwrap_or_default()).await?;
         if must_compare {
@@ -153,8 +166,10 @@ impl Standby<'_> {
 
     /// Returns the paths of all objects that differ between the two stores, or exist in only one of them.
     async fn list_differences(&self) -> Result<BTreeSet<String>> {
-        let mut own = self.own.storage.list_versions().await?;
+        // Each path of the primary is removed from this map, so that the paths which only exist here remain.
+        let mut local_versions = self.own.storage.list_versions().await?;
         let mut differences = BTreeSet::new();
+        // Path after which the next page begins.
         let mut next = Some(String::new());
         while let Some(after) = next {
             let page: BTreeMap<String, String> =
@@ -162,12 +177,12 @@ impl Standby<'_> {
             // Only a full page can be followed by another page.
             next = page.keys().nth(PAGE_OBJECTS - 1).cloned();
             for (path, version) in page {
-                if own.remove(&path) != Some(version) {
+                if local_versions.remove(&path) != Some(version) {
                     differences.insert(path);
                 }
             }
         }
-        differences.extend(own.into_keys());
+        differences.extend(local_versions.into_keys());
         Ok(differences)
     }
 

@@ -39,7 +39,7 @@ impl Connections {
     }
 
     /// Adds a connection. If the maximum number is reached, closes an idle connection, or waits until one is
-    /// idle. Only one task may call this at a time, because the room is not reserved for it.
+    /// idle. Calls must not overlap, because two callers could both take the room that `make_room` has found.
     pub(super) async fn add(self: &Arc<Self>) -> Connection {
         while !self.make_room() {
             self.changed.notified().await;
