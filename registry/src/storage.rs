@@ -210,7 +210,8 @@ impl Storage {
     pub async fn open_shared(location: &Location, limits: Limits) -> Result<Self, StorageError> {
         let lock = match location {
             // Opening upgrades a store with version 1 of the layout. That must not happen while an old
-            // registry, which holds the lock, is running.
+            // registry is running, so the lock is taken in this case, which fails if such a registry holds
+            // it.
             Location::Directory(data_dir) if layout::is_version_1(&data_dir.join(layout::STORE_DIR)) => {
                 Some(lock_directory(data_dir)?)
             }

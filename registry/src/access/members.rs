@@ -110,7 +110,8 @@ fn find_repository_of_ids() -> Option<String> {
 enum Membership {
     /// The registry has just started, and its first request to the controllers has not ended yet.
     NotAsked,
-    /// No controller can be reached since the registry was started, so all certificates are accepted.
+    /// No controller has responded since the registry was started. The certificates of all members are
+    /// accepted, but nodes have no push rights.
     Unreachable,
     /// The controllers have an older version, which does not list the members.
     Unsupported,

@@ -75,7 +75,6 @@ pub(super) async fn start(
             return Ok(blob_response(repo, &digest));
         }
     }
-
     let Some(expected_digest) = query.digest else {
         let algorithm = query.upload.algorithm()?;
         let id = storage.start_upload(repo).await?;

@@ -1,5 +1,6 @@
-//! Reads, mounts and deletes blobs. A repository contains only a link to a blob's content, which all
-//! repositories with this blob share (see `links`).
+//! Reads, mounts and deletes blobs. The bytes of a blob are an object of their own, its *content*. A
+//! repository contains only a *link* to this content, which all repositories with the blob share (see
+//! `links`).
 
 use std::io::SeekFrom;
 use std::ops::Range;
@@ -38,12 +39,15 @@ impl Storage {
     }
 
     /// Returns the size of a blob for a client that relies on the blob, because it is about to push a
-    /// manifest. Garbage collection then keeps the blob for its grace period.
+    /// manifest. Garbage collection then keeps the blob for another grace period. A blob that garbage
+    /// collection is already deleting is reported as unknown, so that the client uploads it again.
     pub async fn confirm_blob(&self, repo: &RepoName, digest: &Digest) -> Result<u64, StorageError> {
         let unknown = || StorageError::BlobUnknown(*digest);
         let path = layout::blob_link(repo, digest);
         let (link, written) = self.objects.get_with_time(&path).await?.ok_or_else(unknown)?;
         let content = layout::find_content(digest, &String::from_utf8_lossy(&link));
+        // `is_usable`: the content is not marked for deletion. `is_kept`: the link still exists, and its use
+        // is recorded.
         let (meta, is_usable, is_kept) = tokio::try_join!(
             self.objects.head(&content),
             self.is_usable(&content),
@@ -76,9 +80,13 @@ impl Storage {
         digest: &Digest,
     ) -> Result<bool, StorageError> {
         let Some(content) = self.find_blob(from, digest).await? else { return Ok(false) };
-        // No objects have to be synced before the new link: the content has a link in `from`, so it is on the
-        // disk already.
-        Ok(self.link_blob(to, digest, &content, &[], DeadLink::Keep).await?.is_some())
+        // The content has a link in `from`, so it is on the disk already, and nothing has to be synced before
+        // the new link.
+        let unsynced: &[Path] = &[];
+        // This content may be marked for deletion too, so it must not replace an existing link to such
+        // content.
+        let linked = self.link_blob(to, digest, &content, unsynced, DeadLink::Keep).await?;
+        Ok(linked.is_some())
     }
 
     /// Removes a blob from a repository. Its content remains for other repositories until the next garbage
@@ -107,8 +115,8 @@ impl Objects {
     }
 }
 
-/// Returns the content of an opened object as a stream. `GetResult::into_stream` reads files in steps of 8
-/// KiB, each on another thread, so files are read here.
+/// Returns the content of an opened object as a stream. A file is read here in larger steps, because
+/// `GetResult::into_stream` would switch to another thread for every 8 KiB.
 async fn open_stream(result: GetResult) -> Result<ByteStream<'static>, StorageError> {
     let range = result.range;
     match result.payload {

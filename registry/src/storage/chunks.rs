@@ -118,29 +118,26 @@ impl Storage {
         }
     }
 
-    /// Returns the chunks of an upload, which may be incomplete or deleted.
+    /// Returns the chunks of an upload in any state. The last record determines the state and the size. An
+    /// unknown upload looks like an open one without chunks.
     pub(super) async fn find_chunks(&self, id: UploadId) -> Result<Upload, StorageError> {
-        let names = self.objects.list_names(&layout::upload(id), None, MAX_CHUNKS + OTHER_OBJECTS).await?.0;
+        let names =
+            self.objects.list_names(&layout::upload(id), None, MAX_CHUNKS + OTHER_OBJECTS).await?.names;
+        // Only records have numbers as names. They are in numerical order, because they have leading zeros.
         let mut offsets: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        // The names are in numerical order, because the offsets in them have leading zeros.
-        let Some(&last) = offsets.last() else {
+        let Some(&last_offset) = offsets.last() else {
             return Ok(Upload { offsets, size: 0, state: UploadState::Open });
         };
-        let text = self.objects.get_text(&layout::upload_chunk(id, last)).await?;
-        let state = match text.as_deref() {
-            Some(FINISHED) => UploadState::Finished,
-            // Without the text, the upload was deleted, or the power failed before it was written.
-            Some(REMOVED) | None => UploadState::Removed,
-            Some(text) => match StoredChunk::parse(text) {
-                Some(chunk) => {
-                    return Ok(Upload { offsets, size: last + chunk.size, state: UploadState::Open });
-                }
-                None => UploadState::Removed,
-            },
-        };
-        // The last object closes the upload and is no chunk.
+        let last_record = self.objects.get_text(&layout::upload_chunk(id, last_offset)).await?;
+        if let Some(chunk) = last_record.as_deref().and_then(StoredChunk::parse) {
+            return Ok(Upload { offsets, size: last_offset + chunk.size, state: UploadState::Open });
+        }
+        // The last record is not a chunk, so it closes the upload. A missing or invalid record counts as
+        // `REMOVED`: the upload was deleted, or the power failed before the text was written.
+        let is_finished = last_record.as_deref() == Some(FINISHED);
+        let state = if is_finished { UploadState::Finished } else { UploadState::Removed };
         offsets.pop();
-        Ok(Upload { offsets, size: last, state })
+        Ok(Upload { offsets, size: last_offset, state })
     }
 
     /// Reads one of the chunks of an upload.
@@ -176,6 +173,7 @@ impl Storage {
         upload: &Upload,
     ) -> Result<Option<Path>, StorageError> {
         let path = layout::upload_chunk(id, upload.size);
+        // An existing record `finished` is accepted too, so that the request can be repeated.
         let is_closed = self.objects.create_unsynced(&path, FINISHED).await?
             || self.objects.get_text(&path).await?.is_some_and(|existing| existing == FINISHED);
         Ok(is_closed.then_some(path))
@@ -185,9 +183,13 @@ impl Storage {
     pub(super) async fn remove_upload(&self, id: UploadId) -> Result<(), StorageError> {
         let upload = loop {
             let upload = self.find_chunks(id).await?;
+            if upload.state != UploadState::Open {
+                break upload;
+            }
+            // Closing fails if another request has written at this offset first. The upload is then read
+            // again.
             let end = layout::upload_chunk(id, upload.size);
-            // If another request adds a chunk first, look again.
-            if upload.state != UploadState::Open || self.objects.create_unsynced(&end, REMOVED).await? {
+            if self.objects.create_unsynced(&end, REMOVED).await? {
                 break upload;
             }
         };
@@ -197,7 +199,8 @@ impl Storage {
         self.delete_upload_records(id).await
     }
 
-    /// Deletes the records of an upload whose content is a blob or deleted.
+    /// Deletes the records of an upload, and what this process remembers about it. Its content must have
+    /// become a blob, or be deleted.
     pub(super) async fn delete_upload_records(&self, id: UploadId) -> Result<(), StorageError> {
         self.partial_uploads.forget(id);
         self.joins.forget(id);

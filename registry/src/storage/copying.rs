@@ -77,20 +77,22 @@ impl Storage {
         let mut versions = BTreeMap::new();
         while let Some(object) = objects.try_next().await? {
             let target = match layout::find_copied_kind(object.location.as_ref()) {
-                // A tag can move twice within the resolution of the file system's clock.
+                // The version is the modification time. A tag can move twice within the resolution of the
+                // file system's clock, so its version also includes its target.
                 Some(CopiedKind::Tag) => self.objects.get_text(&object.location).await?.unwrap_or_default(),
                 Some(_) => String::new(),
                 None => continue,
             };
             versions.insert(object.location.to_string(), format!("{} {target}", object.last_modified));
         }
+        // If the store has disappeared meanwhile, the list is incomplete, and must not be returned.
         self.find_replica_file()?;
         Ok(versions)
     }
 
     /// Reads the part of an object that begins at `offset`. Returns `None` if the object does not exist.
     pub(crate) async fn read_part(&self, path: &str, offset: u64) -> Result<Option<Part>> {
-        let file = self.locate(&Path::parse(path)?)?.1;
+        let (_, file) = self.locate(&Path::parse(path)?)?;
         let read = move || -> io::Result<Part> {
             let mut file = File::open(file)?;
             let mut bytes = Vec::new();
@@ -100,6 +102,7 @@ impl Storage {
             Ok(Part { modified: metadata.modified()?, bytes: bytes.into() })
         };
         let part = run_blocking(LIST, move || if_exists(read())).await?;
+        // If the store has disappeared, a missing file must not be reported as a deleted object.
         self.find_replica_file()?;
         Ok(part)
     }
@@ -119,6 +122,7 @@ impl Storage {
     }
 
     /// Copies an object after everything that it refers to, or deletes it if `original` does not have it.
+    /// `visited` and `depth` limit the recursion.
     fn copy_object<'a>(
         &'a self,
         original: &'a dyn Original,
@@ -144,21 +148,27 @@ impl Storage {
             for reference in list_references(kind, &path, &part.bytes).unwrap_or_default() {
                 self.copy_object(original, reference, visited, depth + 1).await?;
             }
-            if kind == CopiedKind::Content {
-                return Ok(());
-            }
-            let local_part = self.read_part(path.as_ref(), 0).await?;
-            if local_part.as_ref() != Some(&part) {
-                let write = move || {
-                    let mut staged = StagedFile::create(file.clone())?;
-                    staged.write(&part.bytes)?;
-                    publish(staged, &file, part.modified)
-                };
-                run_blocking(WRITE, write).await?;
+            if kind != CopiedKind::Content {
+                self.write_if_changed(&path, file, part).await?;
             }
             Ok(())
         }
         .boxed()
+    }
+
+    /// Writes a small object, which consists of one `part`, unless the local object has the same bytes and
+    /// time.
+    async fn write_if_changed(&self, path: &Path, file: PathBuf, part: Part) -> Result<()> {
+        let local_part = self.read_part(path.as_ref(), 0).await?;
+        if local_part.as_ref() == Some(&part) {
+            return Ok(());
+        }
+        let write = move || {
+            let mut staged = StagedFile::create(file.clone())?;
+            staged.write(&part.bytes)?;
+            publish(staged, &file, part.modified)
+        };
+        Ok(run_blocking(WRITE, write).await?)
     }
 
     /// Downloads the content of a blob in parts and verifies its digest, unless it exists already.
@@ -166,7 +176,7 @@ impl Storage {
         if self.objects.head(path).await?.is_some() {
             return Ok(());
         }
-        let file = self.locate(path)?.1;
+        let (_, file) = self.locate(path)?;
         let target = file.clone();
         let mut hasher = digest.hasher();
         let mut offset = 0;
@@ -176,6 +186,7 @@ impl Storage {
         while let Some(Part { modified, bytes }) = original.read_part(path.as_ref(), offset).await? {
             let is_last = bytes.len() < PART_BYTES;
             offset += bytes.len() as u64;
+            // The file and the hasher move to the blocking thread, which hands them back for the next part.
             let append = move || {
                 hasher.update(&bytes);
                 staged.write(&bytes).map(|()| (staged, hasher))
@@ -200,6 +211,7 @@ impl Storage {
     }
 }
 
+/// Gives a temporary file its modification time and its final name, and syncs both.
 fn publish(staged: StagedFile, file: &std::path::Path, modified: SystemTime) -> io::Result<()> {
     staged.set_modified(modified)?;
     staged.sync()?;
@@ -207,18 +219,20 @@ fn publish(staged: StagedFile, file: &std::path::Path, modified: SystemTime) -> 
     sync_name(file)
 }
 
-/// Returns the content that an object refers to.
+/// Returns the path and the digest of the content that an object refers to, if it refers to any.
 fn find_content(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<(Path, Digest)> {
     let digest = layout::find_digest(path)?;
     match kind {
         CopiedKind::Link => Some((layout::find_content(&digest, &String::from_utf8_lossy(bytes)), digest)),
-        // Version 1 of the layout stored manifests like blobs.
+        // A manifest object is its media type, a line break, and the manifest. Version 1 of the store's
+        // layout had only the media type here, and stored the manifest as content.
         CopiedKind::Manifest if !bytes.contains(&b'\n') => Some((layout::digest_content(&digest), digest)),
         _ => None,
     }
 }
 
-/// Returns the manifests and links that an object refers to.
+/// Returns the paths that an object refers to: the manifest of a tag, or the manifests and links of a
+/// manifest. Returns `None` for other kinds, and for an object that cannot be parsed.
 fn list_references(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<Vec<Path>> {
     let repo = layout::find_repo(path)?;
     let text = std::str::from_utf8(bytes).ok()?;

@@ -21,9 +21,10 @@ pub(super) struct FileWriter {
     part: Vec<Bytes>,
     /// Number of bytes in `part`.
     buffered: usize,
-    /// State after the previous part, unless a part is being written, or writing has failed.
+    /// The file and the hash. While a part is written, the tokio task in `running` owns them, and returns
+    /// them when it ends. After a failure, both fields are `None`.
     state: Option<State>,
-    /// Task that writes the previous part.
+    /// Blocking tokio task that writes the previous part.
     running: Option<JoinHandle<io::Result<State>>>,
 }
 
@@ -81,7 +82,8 @@ impl FileWriter {
         spawn_blocking(finish).await.unwrap_or_else(|error| Err(error.into())).map_err(write_error)
     }
 
-    /// Deletes the data written so far. An existing file keeps it, and nothing refers to it.
+    /// Gives up writing. A new file is deleted. A file that was appended to keeps the extra data, but no
+    /// chunk refers to it.
     pub(super) async fn abort(mut self) {
         // A new file is deleted together with the state.
         drop(self.wait_for_previous_part().await);

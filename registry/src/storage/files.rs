@@ -35,6 +35,8 @@ pub(super) struct StagedFile {
 impl StagedFile {
     /// Creates an empty file that will get the name `path`. Creates missing directories, too.
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
+        // Several requests may write the same path at once, so the first free number is used: `PATH#1`,
+        // `PATH#2`.
         let mut number = 1;
         loop {
             let temporary = layout::incomplete_path(&path, number);
@@ -95,7 +97,7 @@ impl StagedFile {
         if let Some(temporary) = &self.temporary {
             fs::rename(temporary, &self.path)?;
         }
-        // Another request may create a file with the same temporary name from now on.
+        // Another request may reuse the temporary name from now on, so `drop` must not delete it.
         self.temporary = None;
         Ok(())
     }
@@ -103,6 +105,7 @@ impl StagedFile {
     /// Hard-links the file to its final path unless that path exists, and syncs the directory. Returns
     /// whether the link was created.
     pub(super) fn create_name(self) -> io::Result<bool> {
+        // A file without a temporary name exists under its final path already.
         let Some(temporary) = &self.temporary else { return Ok(false) };
         match fs::hard_link(temporary, &self.path) {
             Ok(()) => sync_name(&self.path).map(|()| true),

@@ -43,10 +43,12 @@ pub struct GarbageOptions {
     pub expired: Vec<ExpiredTag>,
 }
 
-/// Tag of a former preview, which the cluster no longer needs in the repositories of a stack.
+/// Tag that a former preview, a temporary stack for a Git branch, has left in the repositories of its main
+/// stack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredTag {
-    /// Name of the stack. Its repositories have this name, optionally followed by `/`, `-` or `_` and more.
+    /// Name of the main stack. Its repositories have this name, optionally followed by `/`, `-` or `_` and
+    /// more: `shop`, `shop/web` or `shop-web`.
     pub owner: String,
     /// Tag.
     pub tag: String,
@@ -149,17 +151,18 @@ impl Storage {
         Ok(stats)
     }
 
-    /// Deletes what is no longer needed in all repositories, and returns no paths. A dry run deletes nothing,
-    /// and returns the paths of the links and manifests that it would delete, so that the search for unlinked
-    /// content ignores them.
+    /// Deletes what is no longer needed in all repositories.
+    ///
+    /// A dry run deletes nothing. It returns the paths of the links and manifests that it would delete, so
+    /// that the search for unlinked content can ignore them. A real run returns an empty set.
     async fn sweep_repositories(
         &self,
         options: &GarbageOptions,
         now: SystemTime,
         stats: &mut GarbageStats,
     ) -> Result<HashSet<Path>, StorageError> {
-        // This object was written when the store was upgraded from version 1, which kept untagged images.
-        // Grace periods start at that time or later.
+        // Version 1 of the store's layout never deleted untagged images. So that they do not all vanish right
+        // after an upgrade, grace periods start no earlier than the time of this mark.
         let upgraded = self.objects.head(&layout::upgrade_mark()).await?;
         let upgraded = upgraded.map(|mark| mark.last_modified.into());
         let mut ignored = HashSet::new();
@@ -168,7 +171,8 @@ impl Storage {
             let policy = Policy {
                 now,
                 // A use is recorded at most once per `USE_INTERVAL`, so the last use can be that much later
-                // than its record. The grace period is extended to make up for this.
+                // than its record. The grace period is extended to make up for this, but at most doubled, so
+                // that a short one stays short.
                 grace: options.grace.saturating_add(options.grace.min(USE_INTERVAL)),
                 upgraded,
                 keep: options.find_rules(&repo),

@@ -1,6 +1,6 @@
 //! Concatenates ("joins") the chunks of an upload in an S3 bucket, where an object cannot be appended to.
 //!
-//! Each chunk is first stored as an object of its own, but a blob has to be one object. A background task
+//! Each chunk is first stored as an object of its own, but a blob has to be one object. A tokio task
 //! copies the chunks to that object while further chunks arrive, so that the last request of the upload has
 //! little left to copy. This is only an optimization: the work is lost in a restart, and other replicas do
 //! not see it. The last request then joins the chunks itself.
@@ -24,6 +24,7 @@ pub(super) type ChunkContents = Vec<(Path, u64)>;
 /// Object to which background tasks copy the chunks of an upload. Each task waits for the previous task, and
 /// takes over its writer.
 pub(super) struct Join {
+    /// Path of the object, which becomes the content of the blob.
     content: Path,
     algorithm: Algorithm,
     /// Number of bytes that the object will have when `task` has ended.
@@ -32,7 +33,8 @@ pub(super) struct Join {
 }
 
 impl Join {
-    /// Creates empty content.
+    /// Starts a join without data. Its first task only hands over the writer, so that `append` always has a
+    /// task to wait for.
     pub(super) fn new(content: Path, algorithm: Algorithm, writer: ObjectWriter) -> Self {
         Join { content, algorithm, size: 0, task: tokio::spawn(async { Ok(writer) }) }
     }
@@ -59,6 +61,7 @@ impl Join {
     pub(super) async fn finish(self) -> Result<Received, StorageError> {
         let writer = self.task.await.unwrap_or_else(|_| Err(StorageError::UploadUnknown))?;
         let hasher = writer.finish().await?;
+        // The object is new, so no earlier data precedes the joined chunks.
         Ok(Received { content: self.content, preceding: 0, size: self.size, hasher, interruption: None })
     }
 
@@ -105,7 +108,9 @@ impl Joins {
     /// deleted them.
     pub(super) fn retain(&self, uploads: &HashSet<UploadId>) {
         let lost: Vec<UploadId> = self.0.lock().keys().filter(|id| !uploads.contains(id)).copied().collect();
-        lost.into_iter().for_each(|id| self.forget(id));
+        for id in lost {
+            self.forget(id);
+        }
     }
 }
 

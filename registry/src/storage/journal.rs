@@ -39,6 +39,7 @@ pub(super) struct Change<'a> {
 impl Drop for Change<'_> {
     fn drop(&mut self) {
         let mut entries = self.journal.0.lock();
+        // Objects that standbys do not copy, such as unfinished uploads, are not recorded.
         for path in self.paths.iter().filter(|path| layout::find_copied_kind(path.as_ref()).is_some()) {
             if entries.paths.len() == CAPACITY {
                 entries.paths.pop_front();
@@ -59,8 +60,10 @@ impl Storage {
     /// these changes.
     pub(crate) fn list_changes(&self, after: u64) -> Option<BTreeSet<String>> {
         let entries = self.objects.journal.0.lock();
-        let count = usize::try_from(entries.position.checked_sub(after)?).ok()?;
-        let start = entries.paths.len().checked_sub(count)?;
+        let missed = usize::try_from(entries.position.checked_sub(after)?).ok()?;
+        // The missed changes are the last entries. If there are more than the buffer has, the oldest are
+        // lost.
+        let start = entries.paths.len().checked_sub(missed)?;
         Some(entries.paths.range(start..).cloned().collect())
     }
 }

@@ -75,8 +75,9 @@ const BLOBS: &str = "blobs";
 /// Maximum length of the name of a record. File systems allow 255 characters, also for incomplete files.
 const MAX_RECORD_NAME_LENGTH: usize = 200;
 
-/// Kinds of the objects that standbys copy. The order of the variants matters: an object refers only to
-/// objects of later kinds, except that a manifest can refer to other manifests.
+/// Kinds of the objects that standbys (replicas that can replace the primary registry) copy. They are copied
+/// in the order of the variants: an object refers only to objects of later kinds, except that a manifest can
+/// refer to other manifests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CopiedKind {
     Record,
@@ -107,14 +108,14 @@ pub(super) fn find_copied_kind(path: &str) -> Option<CopiedKind> {
     }
 }
 
-/// Returns the repository to which an object belongs.
+/// Returns the repository to which an object belongs: `shop/web` for `repos/shop/web/_tags/1.0`.
 pub(super) fn find_repo(path: &Path) -> Option<RepoName> {
     let path: &str = path.as_ref();
     path.strip_prefix(REPOS)?.strip_prefix('/')?.split_once("/_")?.0.parse().ok()
 }
 
-/// Returns a new path for the content of a blob. The name is never used again, so that content can be deleted
-/// although the same blob is pushed at the same time. It begins with the ID of the upload that writes it.
+/// Returns a new path for the content of a blob, with the name `UPLOAD_ID.RANDOM`. The name is never used
+/// again, so old content can be deleted even while the same blob is pushed again.
 pub(super) fn new_content(upload: UploadId) -> Path {
     named_content(&format!("{}.{}", upload.simple(), Uuid::new_v4().simple()))
 }
@@ -218,7 +219,8 @@ pub(super) fn last_use(name: &RepoName, digest: &Digest) -> Path {
 pub(super) fn find_digest(path: &Path) -> Option<Digest> {
     let mut parts = path.parts().rev();
     let hex = parts.next()?;
-    // Below `known` and `blobs`, there is a directory that is named after the first two digits.
+    // The path ends with `ALG/HEX`, or below `known` and `blobs` with `ALG/HE/HEX`. The search skips `HE`,
+    // which has two characters.
     let algorithm = parts.find(|part| part.as_ref().len() > 2)?;
     format!("{}:{}", algorithm.as_ref(), hex.as_ref()).parse().ok()
 }
@@ -346,8 +348,8 @@ pub(super) async fn check_version(objects: &Objects) -> Result<(), StorageError>
     if objects.create(&path, VERSION).await? { Err(StorageError::NoConditionalWrites) } else { Ok(()) }
 }
 
-/// Returns the path of an incomplete file that will get the name `path`. `object_store` uses the same form,
-/// never lists such names, and refuses to delete them.
+/// Returns `PATH#NUMBER`, the path of an incomplete file that will get the name `path`. `object_store` uses
+/// the same form, never lists such names, and refuses to delete them.
 pub(super) fn incomplete_path(path: &FsPath, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!("#{number}"));
@@ -360,15 +362,15 @@ pub(super) fn is_incomplete(name: &str) -> bool {
         .is_some_and(|(_, number)| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Deletes the incomplete files below `directory` that were last written `min_age` before `now`. Returns
-/// their number.
+/// Deletes the incomplete files below `directory` that were last written at least `min_age` before `now`.
+/// Returns their number.
 pub(super) fn remove_incomplete_files(
     directory: &FsPath,
     min_age: Duration,
     now: SystemTime,
 ) -> io::Result<u64> {
     let mut removed = 0;
-    // Other files may disappear during the search.
+    // Errors of single entries are skipped, because other files may disappear during the search.
     for entry in walkdir::WalkDir::new(directory).into_iter().flatten() {
         if !entry.file_type().is_file() || !is_incomplete(&entry.file_name().to_string_lossy()) {
             continue;

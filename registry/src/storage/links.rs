@@ -43,9 +43,11 @@ impl Storage {
         Ok(link.map(|link| layout::find_content(digest, &link)))
     }
 
-    /// Adds a blob to a repository by creating a link to `content`. An existing link to usable content is
-    /// kept. Returns the content that the repository links to now, or `None` if that content is being
-    /// deleted.
+    /// Adds a blob to a repository by creating a link to `content`. Returns the content that the repository
+    /// links to now, or `None` if that content is condemned or missing.
+    ///
+    /// If the repository has a link already, it is kept as long as its content is usable. Otherwise,
+    /// `dead_link` decides whether it is replaced.
     ///
     /// The objects in `unsynced` are synced to the disk before the link, so that a power failure cannot leave
     /// the link without them.
@@ -59,31 +61,40 @@ impl Storage {
     ) -> Result<Option<Path>, StorageError> {
         let link = layout::blob_link(repo, digest);
         loop {
-            let sweep = self.wait_for_sweep(repo).await?;
-            let mut linked_content = content.clone();
+            let sweep_before = self.wait_for_sweep(repo).await?;
             let is_created = self.objects.create_after(unsynced, &link, layout::format_link(content)).await?;
-            if !is_created {
-                // The link may have been deleted in the meantime.
+            let linked_content = if is_created {
+                content.clone()
+            } else {
+                // If the existing link has just been deleted, the next round can create it.
                 let Some(existing) = self.find_blob(repo, digest).await? else { continue };
                 if existing == *content || self.is_usable(&existing).await? {
-                    linked_content = existing;
+                    // The old link is not rewritten, so its grace period has to be restarted.
                     self.record_use(repo, digest).await;
+                    existing
                 } else if dead_link == DeadLink::Replace {
                     self.objects.put(&link, layout::format_link(content)).await?;
+                    content.clone()
                 } else {
                     return Ok(None);
                 }
-            }
-            // The content may have been condemned in the meantime. If it is the content of an existing link,
-            // `Replace` replaces the link in the next round.
-            let (is_usable, last_sweep) =
+            };
+            // The link exists now. Check for the two races with garbage collection that the module's comment
+            // describes.
+            let (is_usable, sweep_after) =
                 tokio::try_join!(self.is_usable(&linked_content), self.wait_for_sweep(repo))?;
-            if !is_usable && (linked_content == *content || dead_link == DeadLink::Keep) {
+            if !is_usable {
+                // If the condemned content is that of an older link, the next round can replace it with
+                // `content`.
+                let can_replace = linked_content != *content && dead_link == DeadLink::Replace;
+                if can_replace {
+                    continue;
+                }
                 return Ok(None);
             }
-            // If a garbage collection has deleted at the same time, the link may be missing, so the loop
-            // starts again.
-            if is_usable && last_sweep == sweep {
+            // A different value means that a sweep has run, which may have deleted the link. The next round
+            // writes it again.
+            if sweep_after == sweep_before {
                 return Ok(Some(linked_content));
             }
         }
@@ -109,6 +120,8 @@ impl Storage {
         if self.was_used_recently(repo, digest, written).await? {
             return Ok(true);
         }
+        // A sweep between the check and the record could delete the link unnoticed, so both are repeated
+        // until no sweep has run.
         loop {
             let sweep = self.wait_for_sweep(repo).await?;
             if self.objects.head(link).await?.is_none() {

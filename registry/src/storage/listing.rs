@@ -34,8 +34,7 @@ impl Storage {
     /// Lists at most `n` of a repository's tags after `last`.
     pub async fn tags(&self, repo: &RepoName, last: Option<&str>, n: usize) -> Result<Page, StorageError> {
         self.check_exists(repo).await?;
-        let (names, more) = self.objects.list_names(&layout::tags(repo), last, n).await?;
-        Ok(Page { names, more })
+        self.objects.list_names(&layout::tags(repo), last, n).await
     }
 
     /// Lists at most `n` of the repositories that contain a manifest, after `last`, except those for which
@@ -75,8 +74,8 @@ impl Storage {
         Ok(untagged.collect())
     }
 
-    /// Lists at most `limit` digests in the names of objects, after `last`, and returns whether there are
-    /// more.
+    /// Lists at most `limit` digests after `last` from objects named `directory/ALGORITHM/HEX`, and returns
+    /// whether there are more. All SHA-256 digests come before all SHA-512 digests.
     pub(super) async fn list_digests(
         &self,
         directory: &Path,
@@ -87,17 +86,19 @@ impl Storage {
         let mut more = false;
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let after = match last {
+                // Earlier pages have listed all digests of this algorithm.
                 Some(last) if last.algorithm() > algorithm => continue,
                 Some(last) if last.algorithm() == algorithm => Some(last.hex()),
                 _ => None,
             };
             let directory = directory.clone().join(algorithm.as_str());
             // If the page is full already, this only finds out whether there are more.
-            let (names, has_more) =
-                self.objects.list_names(&directory, after.as_deref(), limit - digests.len()).await?;
-            let parsed = names.iter().map(|hex| format!("{algorithm}:{hex}").parse::<Digest>());
-            digests.extend(parsed.flatten());
-            more |= has_more;
+            let page = self.objects.list_names(&directory, after.as_deref(), limit - digests.len()).await?;
+            // Names that are not digests are skipped.
+            digests.extend(
+                page.names.iter().filter_map(|hex| format!("{algorithm}:{hex}").parse::<Digest>().ok()),
+            );
+            more |= page.more;
         }
         Ok((digests, more))
     }
@@ -115,21 +116,25 @@ impl Storage {
 pub(super) struct RepoWalk<'a> {
     /// Name after which the repositories start.
     after: Option<&'a str>,
-    /// Names of directories that have not been read.
-    names: BTreeSet<String>,
+    /// Directories below `repos` that have not been read, such as `shop` or `shop/web`. The root is the empty
+    /// name.
+    unread: BTreeSet<String>,
 }
 
 impl<'a> RepoWalk<'a> {
     pub(super) fn new(after: Option<&'a str>) -> Self {
-        RepoWalk { after, names: BTreeSet::from([String::new()]) }
+        RepoWalk { after, unread: BTreeSet::from([String::new()]) }
     }
 
+    /// Returns the next repository. A directory sorts before all that is below it, so always reading the
+    /// smallest unread directory yields the repositories in order.
     pub(super) async fn next(&mut self, storage: &Storage) -> Result<Option<RepoName>, StorageError> {
-        while let Some(name) = self.names.pop_first() {
+        while let Some(name) = self.unread.pop_first() {
             let mut is_repo = false;
             for directory in storage.objects.list_directories(&layout::repos(&name)).await? {
                 let Some(part) = directory.parts().next_back() else { continue };
-                // Only repositories contain such directories, for example for their tags.
+                // A reserved subdirectory, such as `_tags`, shows that `name` is a repository. It may still
+                // have other repositories below it.
                 if layout::is_reserved(&part) {
                     is_repo = true;
                     continue;
@@ -137,7 +142,7 @@ impl<'a> RepoWalk<'a> {
                 let separator = if name.is_empty() { "" } else { "/" };
                 let child = format!("{name}{separator}{}", part.as_ref());
                 if self.can_contain_next(&child) {
-                    self.names.insert(child);
+                    self.unread.insert(child);
                 }
             }
             if is_repo
@@ -153,8 +158,9 @@ impl<'a> RepoWalk<'a> {
     /// Returns whether the directory `name`, or a directory below it, can sort after `self.after`.
     fn can_contain_next(&self, name: &str) -> bool {
         let Some(after) = self.after else { return true };
-        // Names below the directory begin with `name/`, so they sort before `name0`: in ASCII, `0` follows
-        // `/`.
+        // If `after` begins with `name`, the names below `name/` can still follow it: `shop/web` follows both
+        // `shop-x` and `shop/api`, but not `shop2`. So the rest of `after` must sort before `0`, which
+        // follows `/` in ASCII.
         name > after || after.strip_prefix(name).is_some_and(|rest| rest < "0")
     }
 }

@@ -44,7 +44,8 @@ impl FromStr for Location {
     /// Parses `s3://BUCKET/PREFIX`, or the path of a data directory.
     fn from_str(text: &str) -> Result<Self> {
         let Some(address) = text.strip_prefix(S3_SCHEME) else {
-            // A mistyped address would store images on this machine.
+            // A mistyped address such as `s3:/bucket` must not be taken for a relative directory, which would
+            // store the images on this machine.
             let is_like_address = text.contains(':') || text.to_ascii_lowercase().starts_with("s3");
             if is_like_address && !text.starts_with(['/', '.']) {
                 bail!(
@@ -72,8 +73,8 @@ impl fmt::Display for Location {
 
 /// Returns a client for a bucket. The settings come from the variables `AWS_*`.
 pub(super) fn open_bucket(bucket: &str, prefix: &str) -> Result<Arc<dyn ObjectStore>, StorageError> {
-    // `object_store` builds its own HTTP client, which uses the provider of the process. An error means that
-    // there is one already.
+    // `object_store` builds its own HTTP client, which uses the process's default crypto provider of rustls.
+    // An error only means that one is installed already.
     let _ = Arc::unwrap_or_clone(wharf_tls::crypto_provider()).install_default();
     let builder = AmazonS3Builder::from_env();
     if !has_credentials(&builder) {

@@ -1,4 +1,7 @@
-//! Manifests, and the tags that refer to them.
+//! Stores, reads and deletes manifests, and the tags that refer to them.
+//!
+//! Garbage collection deletes an untagged manifest when its *grace period* is over, which `record_use` starts
+//! again. It deletes from a repository only during a *sweep* (see `sweeps.rs`).
 
 use std::time::SystemTime;
 
@@ -37,18 +40,19 @@ impl Storage {
         for tag in tags {
             self.check_mutable(repo, tag, Some(digest)).await?;
         }
-        // Everything is repeated if a sweep, in which a garbage collection deletes from the repository, has
-        // run at the same time (see `sweeps.rs`). `wait_for_sweep` returns the last sweep, so two different
-        // results show that one has run.
+        // A concurrent sweep may delete the dependencies, the manifest or the tags, so everything is repeated
+        // until no sweep has run. `wait_for_sweep` returns the last sweep, so two different results show that
+        // one has run.
         loop {
             let sweep = self.wait_for_sweep(repo).await?;
             self.check_dependencies(repo, &manifest.dependencies).await?;
-            // The order prevents dangling references after a crash.
+            // The manifest is written before its referrers entry and its tags, so that a crash leaves no
+            // dangling reference.
             self.put_cached_manifest(repo, manifest, content.clone(), digest).await?;
             if let Some(subject) = &manifest.subject {
                 self.put_referrer(repo, subject, manifest, digest, content.len() as u64).await?;
             }
-            // If a garbage collection may have deleted something in the meantime, the tags have to wait.
+            // After a sweep, the image may be incomplete, so no tag may point to it yet.
             if self.wait_for_sweep(repo).await? != sweep {
                 continue;
             }
@@ -103,8 +107,8 @@ impl Storage {
         self.limits.immutable_tags.iter().any(|pattern| pattern.matches(tag.as_str()))
     }
 
-    /// Fails if a tag is immutable and exists, unless it already refers to `target`. A deletion has no
-    /// target.
+    /// Fails if setting a tag to `target` would change an existing immutable tag. `None` stands for deleting
+    /// the tag.
     async fn check_mutable(
         &self,
         repo: &RepoName,
@@ -122,21 +126,11 @@ impl Storage {
         }
     }
 
+    /// Checks that the repository has all blobs and manifests in `wanted`, with the declared sizes.
     async fn check_dependencies(&self, repo: &RepoName, wanted: &[Dependency]) -> Result<(), StorageError> {
         let sizes = futures::stream::iter(wanted.to_vec()).map(|dependency| async move {
-            let size = if dependency.is_manifest {
-                let found = self.manifest(repo, &Reference::Digest(dependency.digest)).await;
-                found.map(|manifest| manifest.content.len() as u64)
-            } else {
-                self.blob_size(repo, &dependency.digest).await
-            };
-            match size {
-                Ok(size) => Ok((dependency, Some(size))),
-                Err(StorageError::BlobUnknown(_) | StorageError::ManifestUnknown(_)) => {
-                    Ok((dependency, None))
-                }
-                Err(error) => Err(error),
-            }
+            let size = self.find_size(repo, &dependency).await?;
+            Ok::<_, StorageError>((dependency, size))
         });
         let sizes: Vec<_> = sizes.buffered(PARALLEL_REQUESTS).try_collect().await?;
         let mut missing = Vec::new();
@@ -150,6 +144,21 @@ impl Storage {
             }
         }
         if missing.is_empty() { Ok(()) } else { Err(StorageError::DependenciesMissing(missing)) }
+    }
+
+    /// Returns the actual size of a blob or manifest, or `None` if the repository does not have it.
+    async fn find_size(&self, repo: &RepoName, dependency: &Dependency) -> Result<Option<u64>, StorageError> {
+        let size = if dependency.is_manifest {
+            let found = self.manifest(repo, &Reference::Digest(dependency.digest)).await;
+            found.map(|manifest| manifest.content.len() as u64)
+        } else {
+            self.blob_size(repo, &dependency.digest).await
+        };
+        match size {
+            Ok(size) => Ok(Some(size)),
+            Err(StorageError::BlobUnknown(_) | StorageError::ManifestUnknown(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the digest that a tag refers to.
@@ -184,8 +193,8 @@ impl Storage {
         reference: &Reference,
     ) -> Result<StoredManifest, StorageError> {
         let Reference::Digest(digest) = reference else {
-            // An index refers to manifests by digest, so a client that asks for a tag does not push an index
-            // with it.
+            // An index refers to manifests by digest. So a client that asks for a tag is not preparing an
+            // index, and need not wait for a sweep.
             return self.pull_manifest(repo, reference).await;
         };
         let stored = self.manifest(repo, reference).await?;
@@ -220,6 +229,7 @@ impl Storage {
     ) -> Result<Option<StoredManifest>, StorageError> {
         let path = layout::manifest(repo, digest);
         let Some((mut object, pushed)) = self.objects.get_with_time(&path).await? else { return Ok(None) };
+        // The object is the media type, a line break, and the manifest.
         let (media_type, content) = match object.iter().position(|&byte| byte == b'\n') {
             Some(end) => {
                 let media_type = object.split_to(end);
@@ -274,7 +284,7 @@ impl Storage {
 
     /// Returns the tags that refer to a manifest.
     async fn find_tags_of(&self, repo: &RepoName, digest: &Digest) -> Result<Vec<Tag>, StorageError> {
-        let names = self.objects.list_names(&layout::tags(repo), None, usize::MAX).await?.0;
+        let names = self.objects.list_names(&layout::tags(repo), None, usize::MAX).await?.names;
         let tags = futures::stream::iter(names).map(|name| async move {
             let Ok(tag) = name.parse::<Tag>() else { return Ok(None) };
             let is_wanted = self.find_tag(repo, &tag).await?.is_some_and(|target| target == *digest);

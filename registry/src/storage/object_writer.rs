@@ -25,9 +25,10 @@ pub(super) struct ObjectWriter {
     part: Vec<Bytes>,
     /// Number of bytes in `part`.
     buffered: usize,
-    /// State of the hash, unless a part is being hashed, or writing has failed.
+    /// State of the hash. While a part is written, the tokio task in `running` owns it, and returns it when
+    /// it ends. After a failure, both fields are `None`.
     hasher: Option<Hasher>,
-    /// Task that hashes and writes the previous part.
+    /// Tokio task that hashes and writes the previous part.
     running: Option<JoinHandle<Result<Hasher, StorageError>>>,
     /// Set once a part is full. A smaller object is written with a single request.
     upload: Option<Box<dyn MultipartUpload>>,
@@ -36,6 +37,7 @@ pub(super) struct ObjectWriter {
 impl ObjectWriter {
     /// Creates a writer for an object of at most `max_size` bytes.
     pub(super) fn new(objects: Objects, path: Path, max_size: u64, algorithm: Algorithm) -> Self {
+        // The parts must be large enough for the largest object to fit into `MAX_PARTS`.
         let part_bytes = max_size.div_ceil(MAX_PARTS).max(MIN_PART_BYTES);
         ObjectWriter {
             objects,
@@ -102,6 +104,8 @@ impl ObjectWriter {
         result
     }
 
+    /// Sends the remaining data: as the last part of a multipart upload, or as the whole object if no part
+    /// was full.
     async fn complete(&mut self) -> Result<Hasher, StorageError> {
         if self.upload.is_some() && self.buffered > 0 {
             self.start_part().await?;
@@ -121,7 +125,8 @@ impl ObjectWriter {
 
     /// Deletes the data written so far.
     pub(super) async fn abort(mut self) {
-        // The part that is being written would create the data again.
+        // Wait for the part that is being written, because it could otherwise create data again after the
+        // abort.
         let _ = self.wait_for_previous_part().await;
         if let Some(upload) = &mut self.upload
             && let Err(error) = upload.abort().await

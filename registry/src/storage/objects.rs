@@ -31,7 +31,7 @@ use wharf_files::if_exists;
 use super::files::StagedFile;
 use super::journal::Journal;
 use super::names::DirectoryNames;
-use super::{StorageError, files, layout};
+use super::{Page, StorageError, files, layout};
 
 /// Delays between attempts of a write that conflicts with others on an S3 server, and the time until it
 /// fails.
@@ -49,7 +49,8 @@ pub(super) struct Objects {
     root: Option<PathBuf>,
     /// Cached names of the objects in large directories.
     names: Arc<DirectoryNames>,
-    /// Paths of the latest changes, for standbys.
+    /// Paths of the latest changes, which standby replicas copy. Each write holds a guard from
+    /// `Journal::begin`, which records the path when the write ends.
     pub(super) journal: Arc<Journal>,
 }
 
@@ -220,11 +221,10 @@ impl Objects {
         };
         use io::ErrorKind::{DirectoryNotEmpty, NotFound};
         match tokio::fs::remove_dir_all(root.join::<&str>(path.as_ref())).await {
+            Ok(()) => Ok(()),
             // Another request has created or deleted objects at the same time. New objects stay.
-            Err(cause) if !matches!(cause.kind(), DirectoryNotEmpty | NotFound) => {
-                Err(StorageError::Io { what: format!("cannot delete {path}"), cause })
-            }
-            _ => Ok(()),
+            Err(cause) if matches!(cause.kind(), DirectoryNotEmpty | NotFound) => Ok(()),
+            Err(cause) => Err(StorageError::Io { what: format!("cannot delete {path}"), cause }),
         }
     }
 
@@ -257,14 +257,15 @@ impl Objects {
         path: &Path,
         after: Option<&str>,
         limit: usize,
-    ) -> Result<(Vec<String>, bool), StorageError> {
+    ) -> Result<Page, StorageError> {
+        // One more name than `limit` shows whether there are more.
+        let wanted = limit.saturating_add(1);
         let mut names = match &self.root {
             Some(root) => {
                 let directory = root.join::<&str>(path.as_ref());
                 let after = after.map(str::to_owned);
-                let names = Arc::clone(&self.names);
-                let wanted = limit.saturating_add(1);
-                run_blocking(LIST, move || names.read(&directory, after.as_deref(), wanted)).await?
+                let cache = Arc::clone(&self.names);
+                run_blocking(LIST, move || cache.read(&directory, after.as_deref(), wanted)).await?
             }
             None => {
                 // A bucket lists its objects in byte order.
@@ -273,15 +274,17 @@ impl Objects {
                     None => self.store.list(Some(path)),
                 };
                 let name = |object: ObjectMeta| object.location.filename().unwrap_or_default().to_owned();
-                listed.map_ok(name).take(limit.saturating_add(1)).try_collect().await?
+                listed.map_ok(name).take(wanted).try_collect().await?
             }
         };
         let more = names.len() > limit;
         names.truncate(limit);
-        Ok((names, more))
+        Ok(Page { names, more })
     }
 }
 
+/// Creates an object unless it exists, and returns whether it was created. Retries while an S3 server reports
+/// a conflict with another request.
 async fn create(store: &dyn ObjectStore, path: &Path, content: Bytes) -> Result<bool, StorageError> {
     let started = Instant::now();
     let delays =

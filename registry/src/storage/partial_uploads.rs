@@ -13,7 +13,8 @@ use wharf_image::formats::digest::{Algorithm, Hasher};
 
 use super::UploadId;
 
-/// Content that contains all chunks of an upload.
+/// File that contains all chunks of an upload so far. Like all objects with the bytes of blobs, it is called
+/// *content*.
 pub(super) struct PartialUpload {
     pub(super) content: Path,
     /// Size of the upload.
@@ -34,7 +35,8 @@ enum AppendState {
 pub(super) struct PartialUploads(Mutex<HashMap<UploadId, AppendState>>);
 
 impl PartialUploads {
-    /// Takes the content of an upload with this size, so that only the caller writes to it.
+    /// Takes the content of an upload, so that only the caller writes to it. The caller returns it with
+    /// `insert`. Returns `None` if it is unknown or taken, or if its size or hash algorithm differs.
     pub(super) fn take(&self, id: UploadId, size: u64, algorithm: Algorithm) -> Option<PartialUpload> {
         let mut contents = self.0.lock();
         let state = contents.get_mut(&id)?;
@@ -57,11 +59,11 @@ impl PartialUploads {
     /// Prevents further appends to an upload's content. Returns false if a request may still write to it.
     pub(super) fn end(&self, id: UploadId) -> bool {
         let mut contents = self.0.lock();
-        let is_taken = matches!(contents.get(&id), Some(AppendState::Taken));
-        if !is_taken {
-            contents.remove(&id);
+        if matches!(contents.get(&id), Some(AppendState::Taken)) {
+            return false;
         }
-        !is_taken
+        contents.remove(&id);
+        true
     }
 
     /// Forgets an upload that was deleted.

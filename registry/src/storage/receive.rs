@@ -43,6 +43,16 @@ pub(super) struct ExpectedLength {
     pub(super) max: u64,
 }
 
+/// Data that a request has sent so far.
+#[derive(Default)]
+struct Progress {
+    /// Number of received bytes.
+    size: u64,
+    /// The content is only opened when the first data arrives, so that a request without data does not change
+    /// the upload.
+    opened: Option<OpenContent>,
+}
+
 impl Storage {
     /// Stores the data of a request. Returns `None` if there is no data. If the stream is interrupted, the
     /// data received before is kept, so that the client can continue the upload.
@@ -53,49 +63,15 @@ impl Storage {
         &self,
         upload: UploadId,
         previous_size: Option<u64>,
-        mut bytes: ByteStream<'_>,
+        bytes: ByteStream<'_>,
         length: ExpectedLength,
         algorithm: Algorithm,
     ) -> Result<Option<Received>, StorageError> {
-        // The content is only opened when the first data arrives, so that a request without data does not
-        // change the upload.
-        let mut opened: Option<OpenContent> = None;
-        let mut size = 0;
-        let mut renewed_at = Instant::now();
-        let outcome = loop {
-            // Without this mark, an upload would look abandoned during a long request.
-            if renewed_at.elapsed() >= self.limits.upload_ttl / 4 {
-                if let Err(error) = self.objects.put_unsynced(&layout::upload_use(upload), "").await {
-                    break Err(error);
-                }
-                renewed_at = Instant::now();
-            }
-            match bytes.try_next().await {
-                Ok(Some(data)) if data.is_empty() => {}
-                Ok(Some(data)) => {
-                    size += data.len() as u64;
-                    // The difference from the declared length is reported below.
-                    if length.declared.is_some_and(|declared| size > declared) {
-                        break Ok(());
-                    }
-                    if size > length.max {
-                        break Err(StorageError::TooLarge(self.limits.max_blob));
-                    }
-                    let open = || self.open_new_content(upload, previous_size, algorithm);
-                    if let Err(error) = opened.get_or_insert_with(open).writer.write(data).await {
-                        break Err(error);
-                    }
-                }
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
-            }
-        };
-        // Check the length. Then keep the data after a success or a broken connection, and discard it after
-        // any other error.
-        let outcome = outcome.and_then(|()| match length.declared {
-            Some(declared) if declared != size => Err(StorageError::ChunkSize { declared, actual: size }),
-            _ => Ok(()),
-        });
+        let mut progress = Progress::default();
+        let outcome = self.write_stream(upload, previous_size, bytes, length, algorithm, &mut progress).await;
+        let Progress { size, opened } = progress;
+        // The data is kept after a success or a broken connection (`Body`), and discarded after any other
+        // error.
         let interruption = match outcome {
             Ok(()) => None,
             Err(error @ StorageError::Body(_)) if size > 0 => Some(error),
@@ -111,7 +87,53 @@ impl Storage {
         Ok(Some(Received { content, preceding, size, hasher, interruption }))
     }
 
-    fn open_new_content(
+    /// Writes a stream to the content until it ends, and checks its length. `progress` remains valid after an
+    /// error, so that the caller can keep or discard the data.
+    async fn write_stream(
+        &self,
+        upload: UploadId,
+        previous_size: Option<u64>,
+        mut bytes: ByteStream<'_>,
+        length: ExpectedLength,
+        algorithm: Algorithm,
+        progress: &mut Progress,
+    ) -> Result<(), StorageError> {
+        let mut renewed_at = Instant::now();
+        loop {
+            // `purge_uploads` removes an upload in which nothing was written for `upload_ttl`. So a long
+            // request rewrites a marker well before that.
+            if renewed_at.elapsed() >= self.limits.upload_ttl / 4 {
+                self.objects.put_unsynced(&layout::upload_use(upload), "").await?;
+                renewed_at = Instant::now();
+            }
+            let Some(data) = bytes.try_next().await? else { break };
+            if data.is_empty() {
+                continue;
+            }
+            progress.size += data.len() as u64;
+            // The check after the loop reports the difference from the declared length.
+            if length.declared.is_some_and(|declared| progress.size > declared) {
+                break;
+            }
+            if progress.size > length.max {
+                return Err(StorageError::TooLarge(self.limits.max_blob));
+            }
+            let opened = progress
+                .opened
+                .get_or_insert_with(|| self.open_content_for_chunk(upload, previous_size, algorithm));
+            opened.writer.write(data).await?;
+        }
+        match length.declared {
+            Some(declared) if declared != progress.size => {
+                Err(StorageError::ChunkSize { declared, actual: progress.size })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Opens the file with the upload's earlier chunks for appending, if `partial_uploads` has one with
+    /// `previous_size` bytes. Otherwise, opens new content.
+    fn open_content_for_chunk(
         &self,
         upload: UploadId,
         previous_size: Option<u64>,

@@ -1,4 +1,5 @@
-//! Manifests that refer to another manifest: signatures, attestations, bills of materials.
+//! Stores and lists *referrers*: manifests, such as signatures, attestations and bills of materials, that
+//! name another manifest as their `subject`. Each referrer has a small object in the list of its subject.
 
 use wharf_image::formats::digest::Digest;
 

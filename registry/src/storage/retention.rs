@@ -19,12 +19,16 @@ pub struct RetentionRule {
 }
 
 impl RetentionRule {
-    /// Returns whether the rule applies to a repository. The repositories of the cluster's Docker endpoint
-    /// only match a rule that names them, such as `docker/*=30days`. One of these repositories has a tag for
-    /// each image, so a general rule such as `*=10` would delete most images.
+    /// Returns whether the rule applies to a repository.
+    ///
+    /// The *shared* repositories below `docker/` hold the images of the cluster's Docker endpoint. One of
+    /// them has a tag for each image, so a general rule such as `*=10` would delete most images. A rule
+    /// therefore applies to them only if its pattern begins with `docker/`, as in `docker/*=30days`.
     pub fn applies_to(&self, repository: &str) -> bool {
-        self.repositories.matches(repository)
-            && (!is_shared_repository(repository) || is_shared_repository(&self.repositories.to_string()))
+        if !self.repositories.matches(repository) {
+            return false;
+        }
+        !is_shared_repository(repository) || is_shared_repository(&self.repositories.to_string())
     }
 }
 

@@ -25,6 +25,7 @@ const MAX_SWEEP_TIME: Duration = Duration::from_secs(10);
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Prefixes of the announcement, which is `running ID` during a sweep, and `ended ID` after it.
 const RUNNING: &[u8] = b"running ";
 const ENDED: &[u8] = b"ended ";
 
@@ -41,8 +42,9 @@ pub(super) struct Sweep {
 }
 
 impl Storage {
-    /// Waits until no sweep of the repository is running. Ends a sweep that has been announced for
-    /// `ABANDONED_AFTER`.
+    /// Waits until no sweep of the repository is running, and returns the last announcement. If the same
+    /// sweep is seen running for `ABANDONED_AFTER`, its process is taken to be dead, and this function ends
+    /// the sweep.
     pub(super) async fn wait_for_sweep(&self, repo: &RepoName) -> Result<LastSweep, StorageError> {
         let path = layout::sweep(repo);
         let mut running_id = Bytes::new();
@@ -52,6 +54,7 @@ impl Storage {
             let Some(id) = found.as_ref().and_then(|text| text.strip_prefix(RUNNING)) else {
                 return Ok(LastSweep(found));
             };
+            // Each sweep gets its own timeout.
             if running_id != id {
                 running_id = Bytes::copy_from_slice(id);
                 since = Instant::now();

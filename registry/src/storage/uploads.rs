@@ -83,20 +83,19 @@ impl Storage {
         digest: &Digest,
     ) -> Result<(), StorageError> {
         let upload = self.open_upload(repo, id).await?;
-        let received = self.receive_chunk(id, &upload, chunk, bytes, digest.algorithm()).await?;
-        match received {
-            // Most clients send the entire blob in this request. Then it needs no record of a chunk.
-            Some(received) if upload.size == 0 && received.interruption.is_none() => {
-                self.check_digest(id, &received, digest).await?;
-                self.publish_new(repo, &received.content, None, digest).await?;
-                return self.delete_upload_records(id).await;
-            }
-            Some(received) => {
-                self.append_received(repo, id, &upload, received).await?;
-            }
+        let Some(received) = self.receive_chunk(id, &upload, chunk, bytes, digest.algorithm()).await? else {
             // Earlier requests have sent all data.
-            None => return self.finish(repo, id, &upload, digest).await,
+            return self.finish(repo, id, &upload, digest).await;
+        };
+        // Most clients send the entire blob in this request. Then it needs no record of a chunk, and the
+        // upload need not be closed.
+        if upload.size == 0 && received.interruption.is_none() {
+            self.check_digest(id, &received, digest).await?;
+            self.publish_new(repo, &received.content, None, digest).await?;
+            return self.delete_upload_records(id).await;
         }
+        self.append_received(repo, id, &upload, received).await?;
+        // `upload` lacks the new chunk, so `finish_upload` reads it again.
         self.finish_upload(repo, id, digest).await
     }
 
@@ -111,6 +110,10 @@ impl Storage {
         self.finish(repo, id, &upload, digest).await
     }
 
+    /// Converts an upload whose chunks are all stored to the blob `digest`.
+    ///
+    /// Before the blob is published, the upload is *closed*: a record at its end keeps other requests from
+    /// adding to it or cancelling it (see `chunks.rs`).
     async fn finish(
         &self,
         repo: &RepoName,
@@ -121,24 +124,19 @@ impl Storage {
         // Fast path: if the content of the last chunk contains all chunks, it becomes the blob without a
         // copy. This also requires that it was hashed with the right algorithm, and that no other request may
         // still append to it.
-        let mut last_content_is_whole = false;
-        if let Some(&last) = upload.offsets.last() {
-            let chunk = self.read_chunk(id, last).await?;
-            last_content_is_whole = chunk.preceding == last;
-            let has_final_digest = last_content_is_whole && chunk.digest.algorithm() == digest.algorithm();
-            if has_final_digest
-                && self.partial_uploads.end(id)
-                && self.has_size(&chunk.content, upload.size).await?
-            {
-                return self.finish_chunk(repo, id, upload, &chunk, digest).await;
-            }
+        let whole_chunk = self.find_whole_chunk(id, upload).await?;
+        if let Some(chunk) = &whole_chunk
+            && chunk.digest.algorithm() == digest.algorithm()
+            && self.partial_uploads.end(id)
+            && self.has_size(&chunk.content, upload.size).await?
+        {
+            return self.finish_chunk(repo, id, upload, chunk, digest).await;
         }
         // Slow path: join the chunks, or complete the join that runs in the background.
         let joined = match self.joins.take(id, upload.size, digest.algorithm()) {
-            Some(join) => join.finish().await,
-            None => self.join_chunks(id, upload, digest.algorithm()).await,
+            Some(join) => join.finish().await?,
+            None => self.join_chunks(id, upload, digest.algorithm()).await?,
         };
-        let joined = joined?;
         self.check_digest(id, &joined, digest).await?;
         let Some(end) = self.close_finished_upload(id, upload).await? else {
             self.objects.delete(&joined.content).await?;
@@ -147,14 +145,26 @@ impl Storage {
         self.publish_new(repo, &joined.content, Some(end), digest).await?;
         // The chunks are not needed any more. But if one content has the entire upload, another request may
         // have made it a blob on the fast path, so only garbage collection can delete it.
-        if !last_content_is_whole {
+        if whole_chunk.is_none() {
             self.delete_chunks(id, upload).await?;
         }
         self.delete_upload_records(id).await
     }
 
+    /// Returns the last chunk of an upload if its content also contains all earlier chunks.
+    async fn find_whole_chunk(
+        &self,
+        id: UploadId,
+        upload: &Upload,
+    ) -> Result<Option<StoredChunk>, StorageError> {
+        let Some(&offset) = upload.offsets.last() else { return Ok(None) };
+        let chunk = self.read_chunk(id, offset).await?;
+        // `preceding` is the number of bytes before the chunk in its content.
+        Ok(if chunk.preceding == offset { Some(chunk) } else { None })
+    }
+
     /// Returns whether some content has this size. In a directory, it is larger if a request was interrupted
-    /// while it appended to the content.
+    /// while it appended to the content. In a bucket (no `root`), nothing is appended, so no check is needed.
     async fn has_size(&self, content: &Path, size: u64) -> Result<bool, StorageError> {
         if self.objects.root().is_none() {
             return Ok(true);
@@ -178,8 +188,9 @@ impl Storage {
         let Some(end) = self.close_finished_upload(id, upload).await? else {
             return Err(self.out_of_order(repo, id).await);
         };
-        // If the store already has the same content, garbage collection deletes the content of the chunk: an
-        // earlier attempt of this request may have linked it.
+        // Unlike `publish_new`, this keeps the chunk's content even if it turns out to be a duplicate,
+        // because an earlier attempt of this request may have linked it. Garbage collection deletes it if it
+        // has no link.
         self.publish(repo, &chunk.content, Some(end), digest).await?;
         // The records are deleted last, so that a client can repeat the request if it receives no response.
         self.delete_upload_records(id).await
@@ -224,6 +235,7 @@ impl Storage {
         end_of_upload: Option<Path>,
         digest: &Digest,
     ) -> Result<bool, StorageError> {
+        // These objects have to reach the disk before the link.
         let mut unsynced: Vec<_> = end_of_upload.into_iter().collect();
         // Deduplicate: the index `known/` leads to content that an earlier push has stored for this digest.
         // If that content is being deleted, the new content is used instead.
@@ -278,24 +290,29 @@ impl Storage {
         let digest = received.digest();
         let Received { content, preceding, size, hasher, interruption } = received;
         let chunk = StoredChunk { content: content.clone(), preceding, size, digest };
-        if self.add_chunk(id, upload, &chunk).await? {
-            let size = upload.size + size;
-            if self.objects.root().is_none() {
-                // A failure is harmless, because the last request then joins the chunks itself.
-                if let Err(error) = self.join_in_background(id, upload, &chunk, hasher.algorithm()).await {
-                    tracing::warn!(%id, %error, "cannot join the chunks of an upload in advance");
-                }
-            } else if preceding == upload.size {
-                self.partial_uploads.insert(id, PartialUpload { content, size, hasher });
+        if !self.add_chunk(id, upload, &chunk).await? {
+            // Another request has changed the upload first. New content is deleted. Content that was appended
+            // to must stay, because it contains earlier chunks; the extra data at its end is ignored.
+            if preceding == 0 {
+                self.objects.delete(&content).await?;
             }
-            return interruption.map_or(Ok(size), Err);
+            return Err(self.out_of_order(repo, id).await);
         }
-        // Another request has changed the upload first. New content is deleted. Content that was appended to
-        // must stay, because it contains earlier chunks; the extra data at its end is ignored.
-        if preceding == 0 {
-            self.objects.delete(&content).await?;
+        let new_size = upload.size + size;
+        let is_bucket = self.objects.root().is_none();
+        if is_bucket {
+            // A failure is harmless, because the last request then joins the chunks itself.
+            if let Err(error) = self.join_in_background(id, upload, &chunk, hasher.algorithm()).await {
+                tracing::warn!(%id, %error, "cannot join the chunks of an upload in advance");
+            }
+        } else if preceding == upload.size {
+            // This file contains the whole upload, so the next chunk can be appended to it.
+            self.partial_uploads.insert(id, PartialUpload { content, size: new_size, hasher });
         }
-        Err(self.out_of_order(repo, id).await)
+        match interruption {
+            Some(error) => Err(error),
+            None => Ok(new_size),
+        }
     }
 
     /// Returns the error for a request that another request for the same upload has overtaken.
@@ -319,7 +336,7 @@ impl Storage {
             Ok::<_, StorageError>(opened.ok_or(StorageError::UploadUnknown)?.bytes)
         });
         let length = ExpectedLength { declared: Some(upload.size), max: upload.size };
-        // `None`: the result is new content.
+        // Without a previous size, `receive` writes new content instead of appending.
         if let Some(joined) = self.receive(id, None, chunks.try_flatten().boxed(), length, algorithm).await? {
             return Ok(joined);
         }
@@ -338,6 +355,7 @@ impl Storage {
         upload: &Upload,
     ) -> Result<ChunkContents, StorageError> {
         let mut contents = Vec::new();
+        // The contents found so far cover the upload from the offset `end` on.
         let mut end = upload.size;
         for &offset in upload.offsets.iter().rev() {
             if offset < end {
@@ -367,6 +385,7 @@ impl Storage {
         let join = match self.joins.take(id, upload.size, algorithm) {
             Some(join) => join,
             None => {
+                // No join covers the earlier chunks, so a new one has to copy them first.
                 let content = layout::new_content(id);
                 chunks = [self.find_contents(id, upload).await?, chunks].concat();
                 Join::new(content.clone(), algorithm, self.new_object_writer(content, algorithm))
@@ -384,6 +403,8 @@ impl Storage {
 
     /// Deletes uploads that received no data for the configured time. Returns their number.
     pub async fn purge_uploads(&self, now: SystemTime) -> Result<usize, StorageError> {
+        // The last use of an upload is the time of its newest object. Its objects have the paths
+        // `uploads/ID/NAME`.
         let mut last_uses = HashMap::new();
         let mut listed = self.objects.list(&layout::uploads());
         while let Some(object) = listed.try_next().await? {
@@ -394,6 +415,7 @@ impl Storage {
                 *last_use = time.max(*last_use);
             }
         }
+        // Other replicas may have finished or deleted uploads that this process is still joining.
         self.joins.retain(&last_uses.keys().copied().collect());
         last_uses.retain(|_, last_use| age(*last_use, now) >= self.limits.upload_ttl);
         for &id in last_uses.keys() {

@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 
 use wharf_image::formats::digest::{Algorithm, Digest};
 
-use super::contents::{Contents, TagEntry};
+use super::contents::{Contents, ManifestEntry, TagEntry};
 
 /// Endings of the tags of `cosign`: signatures, attestations and bills of materials.
 const ENDINGS: [&str; 3] = ["sig", "att", "sbom"];
-/// Maximum number of hexadecimal digits in the name of such a tag, from the distribution specification.
-const MAX_DIGITS: usize = 64;
+/// Number of hexadecimal digits in the name of such a tag. The distribution specification truncates longer
+/// digests to this length.
+const NAME_DIGITS: usize = 64;
 
 /// Tag that belongs to an image.
 pub(super) struct Attachment<'a> {
@@ -48,36 +49,48 @@ impl Contents {
         {
             return Some(Attachment { image: Some(image) });
         }
-        // Otherwise the name must have the form `ALGORITHM-DIGITS[.ENDING]`.
+        self.find_subject_by_name(name, manifest)
+    }
+
+    /// Returns the image to which a tag with a name such as `sha256-HEX.sig` or `sha256-HEX` belongs.
+    /// `manifest` is the tag's manifest, if it exists.
+    fn find_subject_by_name(&self, name: &str, manifest: Option<&ManifestEntry>) -> Option<Attachment<'_>> {
         let (digest, ending) = name.split_once('.').unwrap_or((name, ""));
         let (algorithm, digits) = digest.split_once('-')?;
         let is_hexadecimal = digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if digits.len() != MAX_DIGITS || !is_hexadecimal {
+        if digits.len() != NAME_DIGITS || !is_hexadecimal {
             return None;
         }
-        let image =
-            match algorithm {
-                "sha256" => self.find_image(&format!("sha256:{digits}").parse().ok()?),
-                // The name contains only the start of the digest.
-                "sha512" => self.manifests.keys().chain(self.uses.keys()).find(|digest| {
-                    digest.algorithm() == Algorithm::Sha512 && digest.hex().starts_with(digits)
-                }),
-                _ => return None,
-            };
-        if ENDINGS.contains(&ending) {
-            return Some(Attachment { image });
-        }
-        // Without an ending, the tag is either a list of referrers or an ordinary image with such a name.
-        let is_list = ending.is_empty()
-            && manifest?.dependencies.iter().all(|dependency| {
-                let subject = self.manifests.get(dependency).and_then(|listed| listed.subject.as_ref());
-                subject.is_some_and(|subject| subject.hex().starts_with(digits))
-            });
-        is_list.then_some(Attachment { image })
+        let image = match algorithm {
+            "sha256" => self.find_image(&format!("sha256:{digits}").parse().ok()?),
+            "sha512" => self.find_sha512_image(digits),
+            _ => return None,
+        };
+        let is_attachment = if ending.is_empty() {
+            // The tag is either a list of referrers or an ordinary image with such a name.
+            manifest.is_some_and(|manifest| self.lists_only_referrers(manifest, digits))
+        } else {
+            ENDINGS.contains(&ending)
+        };
+        is_attachment.then_some(Attachment { image })
     }
 
-    /// Returns the repository's own copy of `digest` if it has this manifest, or still has a record of its
-    /// last use, which outlives a deleted manifest.
+    /// Returns whether each entry of an index is a manifest whose subject's digest begins with `digits`.
+    fn lists_only_referrers(&self, index: &ManifestEntry, digits: &str) -> bool {
+        index.dependencies.iter().all(|dependency| {
+            let subject = self.manifests.get(dependency).and_then(|listed| listed.subject.as_ref());
+            subject.is_some_and(|subject| subject.hex().starts_with(digits))
+        })
+    }
+
+    /// Like `find_image`, but for a SHA-512 digest of which a tag's name has only the first `digits`.
+    fn find_sha512_image(&self, digits: &str) -> Option<&Digest> {
+        let mut known = self.manifests.keys().chain(self.uses.keys());
+        known.find(|digest| digest.algorithm() == Algorithm::Sha512 && digest.hex().starts_with(digits))
+    }
+
+    /// Returns `digest`, borrowed from `self`, if the repository knows this image: it has the manifest, or
+    /// still has a record of its last use, which outlives a deleted manifest.
     fn find_image(&self, digest: &Digest) -> Option<&Digest> {
         let found = self.manifests.get_key_value(digest).map(|(digest, _)| digest);
         found.or_else(|| self.uses.get_key_value(digest).map(|(digest, _)| digest))

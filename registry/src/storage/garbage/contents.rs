@@ -150,7 +150,7 @@ impl Storage {
     }
 }
 
-/// Returns whether an object has a known version.
+/// Returns whether an object still has the ETag `version`. Without an ETag, it counts as changed.
 fn is_version(object: &ObjectMeta, version: Option<&String>) -> bool {
     version.is_some() && object.e_tag.as_ref() == version
 }

@@ -21,7 +21,7 @@ pub(super) struct Lease {
 }
 
 impl Storage {
-    /// Fails if another process collects garbage.
+    /// Acquires the lease, and deletes an expired one. Fails if another process collects garbage.
     pub(super) async fn acquire_lease(&self) -> Result<Lease, StorageError> {
         let directory = layout::collectors();
         let previous = self.find_last_collector().await?;
@@ -65,8 +65,9 @@ impl Storage {
         self.objects.delete(&lease.path).await
     }
 
-    /// Returns the name of the object of the last garbage collection.
+    /// Returns the name of the lease with the highest number.
     async fn find_last_collector(&self) -> Result<Option<String>, StorageError> {
-        Ok(self.objects.list_names(&layout::collectors(), None, usize::MAX).await?.0.pop())
+        let mut page = self.objects.list_names(&layout::collectors(), None, usize::MAX).await?;
+        Ok(page.names.pop())
     }
 }

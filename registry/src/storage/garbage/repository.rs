@@ -18,9 +18,11 @@ use crate::storage::{Storage, StorageError, layout};
 const DELETED_BETWEEN_CHECKS: usize = 1000;
 
 impl Storage {
-    /// Deletes what is no longer needed in a repository. With `dry_run`, deletes nothing, and returns the
-    /// paths of the links and manifests that would be deleted. Without `dry_run`, returns no paths, because a
-    /// client may have pushed the same links and manifests again.
+    /// Deletes what is no longer needed in a repository.
+    ///
+    /// With `dry_run`, deletes nothing, and returns the paths of the links and manifests that would be
+    /// deleted, so that the caller can treat them as absent. A real run returns no paths: the deleted objects
+    /// are absent anyway, unless a client has pushed them again.
     pub(super) async fn sweep_repository(
         &self,
         repo: &RepoName,
@@ -59,7 +61,8 @@ impl Storage {
         for paths in paths_in_order(repo, &garbage) {
             for batch in paths.chunks(DELETED_BETWEEN_CHECKS) {
                 if !self.may_delete(sweep).await? {
-                    // The time for this sweep is over, see `sweeps`.
+                    // A sweep has a time limit, because pushes stop waiting for it after a while (see
+                    // `sweeps`).
                     tracing::info!(%repo, "garbage collection continues in its next run");
                     return Ok(());
                 }
@@ -85,7 +88,9 @@ fn list_links_and_manifests(repo: &RepoName, garbage: &Garbage) -> impl Iterator
     blobs.chain(garbage.manifests.iter().map(|(digest, _)| layout::manifest(repo, digest)))
 }
 
-/// Returns the paths in an order that leaves no dangling references if the process is killed.
+/// Returns the paths to delete in five groups: tags, entries of referrers lists, manifests, links to blobs,
+/// and records of the last use. An object comes before those that it refers to, so that no dangling reference
+/// remains if the process is killed.
 fn paths_in_order(repo: &RepoName, garbage: &Garbage) -> [Vec<Path>; 5] {
     let tags = garbage.tags.iter().map(|tag| layout::tags(repo).join(tag.as_str()));
     let referrers = garbage.manifests.iter().filter_map(|(digest, subject)| {

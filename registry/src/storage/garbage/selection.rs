@@ -23,16 +23,17 @@ pub(super) struct Policy<'a> {
     pub(super) now: SystemTime,
     /// Time after its last use until a blob or an untagged manifest is deleted.
     pub(super) grace: Duration,
-    /// Time when the store was upgraded from the version that kept untagged images. Grace periods start at
-    /// this time or later, so that operators have time to react.
+    /// Time when the store was upgraded from a version that never deleted untagged images. Grace periods
+    /// start no earlier than this, so that operators have time to react.
     pub(super) upgraded: Option<SystemTime>,
-    /// Rules of this repository. Without rules, all tags are kept.
+    /// Retention rules of this repository. Without rules, all tags are kept.
     pub(super) keep: Vec<Keep>,
     /// Tags that are always kept.
     pub(super) immutable_tags: &'a [Pattern],
     /// Tags and digests of images in use.
     pub(super) in_use: HashSet<&'a str>,
-    /// Tags of former previews. They are deleted regardless of `keep`, unless they are in use or immutable.
+    /// Tags of former previews (temporary stacks for Git branches). They are deleted regardless of `keep`,
+    /// unless they are in use or immutable.
     pub(super) expired: HashSet<&'a str>,
 }
 
@@ -57,27 +58,31 @@ impl Contents {
     /// Returns the manifests that are reachable from `roots`: the roots themselves, the manifests in their
     /// indexes, and their attachments.
     pub(in crate::storage) fn find_images(&self, roots: impl Iterator<Item = Digest>) -> HashSet<Digest> {
-        let mut referrers: HashMap<&Digest, Vec<&Digest>> = HashMap::new();
+        // For each image, the manifests that belong to it: by their `subject`, or by the name of their tag.
+        let mut attached: HashMap<&Digest, Vec<Digest>> = HashMap::new();
         for (digest, manifest) in &self.manifests {
             if let Some(subject) = &manifest.subject {
-                referrers.entry(subject).or_default().push(digest);
+                attached.entry(subject).or_default().push(*digest);
             }
         }
         for (name, attachment) in self.find_attachments() {
             if let (Some(image), Some(tag)) = (attachment.image, self.tags.get(name)) {
-                referrers.entry(image).or_default().push(&tag.digest);
+                attached.entry(image).or_default().push(tag.digest);
             }
         }
-        let mut found = HashSet::new();
-        let mut next = roots.collect::<Vec<_>>();
-        while let Some(digest) = next.pop() {
+        let mut reached = HashSet::new();
+        let mut to_visit = roots.collect::<Vec<_>>();
+        while let Some(digest) = to_visit.pop() {
+            // Dependencies that are blobs, and missing manifests, are skipped.
             let Some(manifest) = self.manifests.get(&digest) else { continue };
-            if found.insert(digest) {
-                next.extend(manifest.dependencies.iter().copied());
-                next.extend(referrers.get(&digest).into_iter().flatten().copied().copied());
+            if reached.insert(digest) {
+                to_visit.extend_from_slice(&manifest.dependencies);
+                if let Some(attachments) = attached.get(&digest) {
+                    to_visit.extend_from_slice(attachments);
+                }
             }
         }
-        found
+        reached
     }
 
     /// Returns what garbage collection deletes.
@@ -85,38 +90,52 @@ impl Contents {
         let attachments = self.find_attachments();
         let protected = self.find_protected_manifests(policy);
 
-        // Choose the tags of images. Which attachments are deleted depends on the images that remain.
-        let mut tags = self.find_expired_tags(policy, &attachments);
-        tags.extend(self.find_preview_tags(policy));
-        tags.extend(self.find_dangling_tags(policy));
-        let images =
-            self.find_reachable(&protected, |name| !tags.contains(name) && !attachments.contains_key(name));
-        tags.extend(self.find_orphaned_attachments(policy, &attachments, &images));
+        // First choose the tags of images. The images that then remain determine which attachments are
+        // deleted.
+        let mut deleted_tags = self.find_unretained_tags(policy, &attachments);
+        deleted_tags.extend(self.find_preview_tags(policy));
+        deleted_tags.extend(self.find_dangling_tags(policy));
+        let kept_images = self.find_reachable(&protected, |name| {
+            !deleted_tags.contains(name) && !attachments.contains_key(name)
+        });
+        deleted_tags.extend(self.find_orphaned_attachments(policy, &attachments, &kept_images));
 
         // Everything that the remaining tags and the protected manifests do not reach is garbage.
-        let kept = self.find_reachable(&protected, |name| !tags.contains(name));
+        let kept = self.find_reachable(&protected, |name| !deleted_tags.contains(name));
         let manifests = self.manifests.iter().filter(|(digest, _)| !kept.contains(*digest));
         let manifests = manifests.map(|(digest, manifest)| (*digest, manifest.subject)).collect();
         let blobs = self.find_unused_blobs(policy, &kept);
 
-        let is_gone = |digest: &Digest| {
-            let has_manifest = self.manifests.contains_key(digest) && kept.contains(digest);
-            let has_blob = self.blobs.contains_key(digest) && !blobs.contains(digest);
-            !has_manifest && !has_blob
+        let uses = self.find_obsolete_uses(policy, &kept, &blobs);
+        Garbage { tags: deleted_tags, manifests, blobs, uses }
+    }
+
+    /// Returns the digests whose record of the last use can be deleted: its grace period is over, and neither
+    /// a manifest nor a blob with this digest remains.
+    fn find_obsolete_uses(
+        &self,
+        policy: &Policy<'_>,
+        kept_manifests: &HashSet<Digest>,
+        deleted_blobs: &BTreeSet<Digest>,
+    ) -> Vec<Digest> {
+        let remains = |digest: &Digest| {
+            let has_manifest = self.manifests.contains_key(digest) && kept_manifests.contains(digest);
+            let has_blob = self.blobs.contains_key(digest) && !deleted_blobs.contains(digest);
+            has_manifest || has_blob
         };
-        let uses = self
+        let obsolete = self
             .uses
             .iter()
-            .filter(|(digest, time)| self.is_past_grace(policy, digest, **time) && is_gone(digest));
-        let uses = uses.map(|(digest, _)| *digest).collect();
-        Garbage { tags, manifests, blobs, uses }
+            .filter(|(digest, time)| self.is_past_grace(policy, digest, **time) && !remains(digest));
+        obsolete.map(|(digest, _)| *digest).collect()
     }
 
     /// Returns whether the grace period of a blob or manifest is over. It starts when the object was written
     /// or last used, or when the store was upgraded, whichever was last.
     fn is_past_grace(&self, policy: &Policy<'_>, digest: &Digest, written: SystemTime) -> bool {
-        let last_use = self.uses.get(digest).copied().max(policy.upgraded);
-        let start = last_use.map_or(written, |last_use| written.max(last_use));
+        let last_use = self.uses.get(digest).copied().unwrap_or(written);
+        let upgraded = policy.upgraded.unwrap_or(written);
+        let start = written.max(last_use).max(upgraded);
         age(start, policy.now) >= policy.grace
     }
 
@@ -147,8 +166,8 @@ impl Contents {
         self.tags.keys().filter(|name| can_delete(name)).cloned().collect()
     }
 
-    /// Returns the old tags without a manifest. A push that was interrupted by a garbage collection can leave
-    /// them.
+    /// Returns the tags whose manifest is missing and whose grace period is over. A push that was interrupted
+    /// by a garbage collection can leave them.
     fn find_dangling_tags(&self, policy: &Policy<'_>) -> Vec<String> {
         let is_dangling = |tag: &TagEntry| {
             !self.manifests.contains_key(&tag.digest) && self.is_past_grace(policy, &tag.digest, tag.pushed)
@@ -169,7 +188,8 @@ impl Contents {
             let Some(image) = attachments.get(name.as_str()).and_then(|attachment| attachment.image) else {
                 continue;
             };
-            // The image may be deleted already, so only its last use is known, and not the time of its push.
+            // The image may be deleted already, so the time of its push is unknown. With `UNIX_EPOCH` in its
+            // place, the grace period starts at the image's last use.
             let is_image_gone =
                 !kept_images.contains(image) && self.is_past_grace(policy, image, SystemTime::UNIX_EPOCH);
             if is_image_gone
@@ -193,26 +213,30 @@ impl Contents {
         unused.map(|(digest, _)| *digest).collect()
     }
 
-    /// Returns the tags that no retention rule keeps. The rules do not apply to attachments.
-    fn find_expired_tags(&self, policy: &Policy<'_>, attachments: &Attachments<'_>) -> BTreeSet<String> {
+    /// Returns the tags that no retention rule keeps, except those that are in use or immutable. The rules do
+    /// not apply to attachments.
+    fn find_unretained_tags(&self, policy: &Policy<'_>, attachments: &Attachments<'_>) -> BTreeSet<String> {
         if policy.keep.is_empty() {
             return BTreeSet::new();
         }
         let mut tags: Vec<_> =
             self.tags.iter().filter(|(name, _)| !attachments.contains_key(name.as_str())).collect();
+        // Newest first, so that `Keep::Last` keeps the first positions.
         tags.sort_by_key(|(_, tag)| Reverse(tag.pushed));
-        let is_kept = |position: usize, name: &str, tag: &TagEntry| {
-            policy.in_use.contains(name)
+        let mut unretained = BTreeSet::new();
+        for (position, (name, tag)) in tags.into_iter().enumerate() {
+            let is_kept = policy.in_use.contains(name.as_str())
                 || policy.in_use.contains(tag.digest.to_string().as_str())
                 || policy.is_immutable(name)
                 || policy.keep.iter().any(|keep| match keep {
                     Keep::Last(count) => position < *count,
                     Keep::For(time) => age(tag.pushed, policy.now) < *time,
-                })
-        };
-        let expired =
-            tags.iter().enumerate().filter(|(position, (name, tag))| !is_kept(*position, name, tag));
-        expired.map(|(_, (name, _))| (*name).clone()).collect()
+                });
+            if !is_kept {
+                unretained.insert(name.clone());
+            }
+        }
+        unretained
     }
 }
 

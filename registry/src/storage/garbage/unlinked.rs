@@ -21,8 +21,10 @@ use crate::storage::{PARALLEL_REQUESTS, Storage, StorageError, UploadId, layout}
 type Sizes = HashMap<Path, u64>;
 
 impl Storage {
-    /// Deletes content without a link, and adds it to `stats`. With `dry_run`, only counts the content that
-    /// has no link except those in `ignored`, which garbage collection would have deleted before.
+    /// Deletes content without a link, and adds it to `stats`. With `dry_run`, only counts it.
+    ///
+    /// `ignored` has the links and manifests that a dry run would have deleted in the first phase. They are
+    /// treated as absent.
     pub(super) async fn delete_unlinked_content(
         &self,
         ignored: &HashSet<Path>,
@@ -33,6 +35,7 @@ impl Storage {
         // listed marker is either listed below or already deleted.
         let marks = self.objects.list(&layout::condemned_marks()).map_ok(|mark| mark.location);
         let marks: Vec<_> = marks.try_collect().await?;
+        // This starts as all content, and `exclude_referenced` reduces it to the content without a link.
         let mut unlinked = Sizes::new();
         for directory in layout::content_directories() {
             let objects = self.objects.list(&directory).map_ok(|object| (object.location, object.size));
@@ -45,11 +48,11 @@ impl Storage {
                 .delete_all(marks.into_iter().filter(|mark| !needed.contains(mark)).collect())
                 .await?;
         }
-        self.remove_linked(&mut unlinked, ignored).await?;
+        self.exclude_referenced(&mut unlinked, ignored).await?;
         if !dry_run && !unlinked.is_empty() {
             self.condemn(&unlinked).await?;
             // Requests may have linked some of the content before it was marked.
-            self.remove_linked(&mut unlinked, ignored).await?;
+            self.exclude_referenced(&mut unlinked, ignored).await?;
             let paths: Vec<_> = unlinked.keys().cloned().collect();
             self.objects.delete_all(paths.clone()).await?;
             self.objects.delete_all(paths.iter().map(layout::condemned_mark).collect()).await?;
@@ -60,9 +63,13 @@ impl Storage {
         Ok(())
     }
 
-    /// Removes from `content` what is still needed: content with a link that is not in `ignored`, and the
-    /// content of unfinished uploads.
-    async fn remove_linked(&self, content: &mut Sizes, ignored: &HashSet<Path>) -> Result<(), StorageError> {
+    /// Removes from the map `content` what is still needed: content with a link that is not in `ignored`, and
+    /// the content of unfinished uploads. Deletes nothing in the store.
+    async fn exclude_referenced(
+        &self,
+        content: &mut Sizes,
+        ignored: &HashSet<Path>,
+    ) -> Result<(), StorageError> {
         // Uploads are listed before links. An upload is only deleted after its content was linked, so in this
         // order, an upload that finishes meanwhile appears in at least one of the lists.
         let uploads = self.list_uploads().await?;
@@ -93,7 +100,8 @@ impl Storage {
     async fn follow_link(&self, link: ObjectMeta) -> Result<(Path, Path), StorageError> {
         let path = link.location;
         let digest = layout::find_digest(&path).ok_or_else(|| StorageError::Damaged(path.to_string()))?;
-        // Links of version 1 are empty, and need not be read.
+        // Links from version 1 of the store's layout are empty, because their digest determines the content.
+        // They need not be read.
         let text = if link.size == 0 { None } else { self.objects.get_text(&path).await? };
         let target = layout::find_content(&digest, &text.unwrap_or_default());
         Ok((path, target))
@@ -122,9 +130,9 @@ impl Storage {
     async fn forget_content(&self, deleted: &Sizes) -> Result<(), StorageError> {
         let known = self.objects.list(&layout::known_links()).map_ok(|link| self.follow_link(link));
         let known = known.try_buffer_unordered(PARALLEL_REQUESTS);
-        let old = known.try_filter_map(|(link, target)| {
+        let obsolete_links = known.try_filter_map(|(link, target)| {
             std::future::ready(Ok(deleted.contains_key(&target).then_some(link)))
         });
-        self.objects.delete_all(old.try_collect().await?).await
+        self.objects.delete_all(obsolete_links.try_collect().await?).await
     }
 }
