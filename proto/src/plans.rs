@@ -21,9 +21,9 @@ impl Service {
     /// service. This remains true for a moment after the wait has ended.
     #[must_use]
     pub fn is_wait(&self) -> bool {
+        // Older controllers do not set the flag, so only the text of the reason shows the wait.
         self.awaits_dependency
-            // Older controllers do not set the flag, so only the text of the reason shows the wait.
-|| self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
+            || self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
     }
 }
 

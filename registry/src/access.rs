@@ -242,7 +242,7 @@ impl Access {
     /// * With credentials, the token belongs to the user of the cluster or the account that they prove.
     /// * Without credentials, the token is anonymous. It is refused if anonymous clients have no access.
     ///
-    /// A certificate never earns a token. It only selects the reason for a refusal.
+    /// The certificate does not identify the token's holder. It only selects the reason for a refusal.
     pub(crate) async fn issue_token(
         &self,
         certificate: Option<&Leaf>,

@@ -49,7 +49,8 @@ impl Api {
             return self.respond(client, route, parts, body).await;
         }
         // Uploads of blobs need no commit: the commit of the image's manifest covers all earlier changes,
-        // including its blobs. Requests for tokens and passwords only use POST to send credentials.
+        // including its blobs. Requests for tokens and passwords may use POST, but change no images or
+        // accounts.
         let must_commit = !is_read && !is_upload && !matches!(route, Route::Token | Route::Password);
         // `admit` waits for the lease. The epoch identifies this term as primary, so that the commit fails if
         // the primary has changed in the meantime.
