@@ -212,6 +212,15 @@ fn the_same_project_runs_separately_on_several_nodes() {
         assert_eq!(logs.trim_end(), node);
     }
 
+    // The name of the project stands for all its containers.
+    cluster.run_ok(&["pause", "shop"]);
+    for docker in &dockers {
+        let states =
+            || docker.run_ok(&["inspect", "--format", "{{.State.Paused}}", "shop-web-1", "shop-db-1"]);
+        wait_until("both containers are paused", 60, states, |states| states == "true\ntrue");
+    }
+    cluster.run_ok(&["unpause", "shop"]);
+
     dockers[1].run_ok(&["rename", "shop-web-1", "web"]);
     dockers[1].run_ok(&["rename", "web", "shop-web-1"]);
     compose(&dockers[0], &["down", "-v", "-t", "1"]);

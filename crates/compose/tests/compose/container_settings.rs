@@ -99,6 +99,6 @@ fn a_device_rate_that_is_a_list_is_an_error() {
     let text =
         "services: {web: {image: web, blkio_config: {device_read_bps: [{path: /dev/sda, rate: [1m]}]}}}";
     let files = Files::new([("compose.yaml", text)]);
-    let errors = load_all(&files, &["compose.yaml"]).err().expect("the limit is not dropped");
+    let errors = load_all(&files, &["compose.yaml"]).expect_err("the limit is not dropped");
     assert!(errors.contains("rate"), "{errors}");
 }

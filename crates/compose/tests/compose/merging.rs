@@ -432,7 +432,7 @@ fn an_empty_list_in_an_include_is_an_error() {
     for (key, include) in [("path", "{path: []}"), ("env_file", "{path: db.yaml, env_file: []}")] {
         let text = format!("include: [{include}]\nservices: {{web: {{image: web}}}}");
         let files = Files::new([("compose.yaml", text.as_str()), ("db.yaml", "services: {db: {image: db}}")]);
-        let errors = load_all(&files, &["compose.yaml"]).err().expect("the include is not dropped silently");
+        let errors = load_all(&files, &["compose.yaml"]).expect_err("the include is not dropped silently");
         assert!(errors.contains(&format!(".{key}: the list is empty")), "{errors}");
     }
 }
