@@ -43,7 +43,7 @@ need_cargo() {
 # Crates of the installed programs, without those that only tests need.
 program_packages=(wharf-ctl wharf-controller wharf-agent wharf-runtime wharf-proxy wharf-registry)
 
-# build_programs PROFILE: builds the programs. The profile quick builds fastest, release gives the fastest programs.
+# build_programs PROFILE: builds the programs. The profile quick builds fastest, and dist gives the fastest programs.
 build_programs() {
     need_cargo
     # The compiler's allocator (jemalloc) uses huge pages, which saves page faults.
