@@ -62,10 +62,10 @@ impl Registries {
 
     /// Returns the name of an image in the context's registry. Returns `None` if the image name has a
     /// registry, or if the context has no registry other than the default one.
-    pub fn name_in_context(&self, client: &Client, image: &str) -> Option<String> {
+    pub fn qualify_with_context_registry(&self, client: &Client, image: &str) -> Option<String> {
         let host = client.registry.as_deref()?;
         let default_registry = self.default_registry();
-        PreferredRegistry { host, default_registry, built: BTreeSet::new() }.name_image(image)
+        PreferredRegistry { host, default_registry, built: BTreeSet::new() }.format_full_image_name(image)
     }
 
     /// Returns the full name of an image to read. An image name without a registry refers to the context's
@@ -77,7 +77,9 @@ impl Registries {
     /// registry then, because it may have a stranger's image with the same name.
     pub async fn resolve_image(&self, client: &Client, image: &str) -> Result<String> {
         let qualified = self.qualify_image(image).into_owned();
-        let Some(in_context) = self.name_in_context(client, image) else { return Ok(qualified) };
+        let Some(in_context) = self.qualify_with_context_registry(client, image) else {
+            return Ok(qualified);
+        };
         // The caller rejects an invalid name.
         let Ok(name) = in_context.parse() else { return Ok(qualified) };
         match has_image(client, self, &name).await {

@@ -140,7 +140,7 @@ impl Restic {
         extras: &Extras,
     ) -> Result<String> {
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
-        let host = name_host(&request.cluster);
+        let host = format_host_name(&request.cluster);
         let time = time.strftime("%F %T").to_string();
         // The stack's name can come from a label with any characters, and restic splits tags at commas. So an
         // unusual name is left out.
@@ -272,7 +272,7 @@ impl Restic {
 }
 
 /// Returns the host name of a cluster's backups. It stays the same when a volume moves.
-fn name_host(cluster: &str) -> String {
+fn format_host_name(cluster: &str) -> String {
     format!("{HOST_PREFIX}{cluster}")
 }
 

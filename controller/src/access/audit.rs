@@ -99,7 +99,7 @@ fn limit(text: &mut String, bytes: usize) {
 
 /// Returns the name of a certificate's holder for entries: the node's name for an agent, the account's name
 /// for a user, and otherwise the role and id in the certificate.
-pub(crate) fn name_identity(state: &State, identity: &Identity) -> String {
+pub(crate) fn format_identity_name(state: &State, identity: &Identity) -> String {
     let name = match identity.role {
         Role::Agent => identity.id.parse().ok().map(|id| format!("node {}", state.node_name(id))),
         Role::User => {
@@ -205,7 +205,8 @@ pub(crate) fn record_refused_call(
     path: &str,
     status: Status,
 ) -> Status {
-    let identity = || caller.identity().map(|identity| name_identity(&core.published.state(), identity));
+    let identity =
+        || caller.identity().map(|identity| format_identity_name(&core.published.state(), identity));
     let user = actor.map(|actor| actor.name.to_string()).or_else(identity).unwrap_or_default();
     // Anybody can send any path, and must not be able to write texts into the log with it. So its last part
     // is recorded only if it looks like the name of a method.

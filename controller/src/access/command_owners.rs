@@ -12,7 +12,7 @@ use wharf_cluster::{
 
 /// Returns the owner of a client's commands: `account ID`, or `admin ID` for an admin's certificate. Returns
 /// `None` if the client is a container that acts without an account.
-pub(crate) fn name_owner(caller: &Caller, actor: &Actor) -> Option<String> {
+pub(crate) fn format_command_owner(caller: &Caller, actor: &Actor) -> Option<String> {
     match (&actor.account, caller.identity()) {
         (Some(account), _) => Some(format!("account {account}")),
         (None, Some(admin)) if caller.container().is_none() => Some(format!("admin {}", admin.id)),

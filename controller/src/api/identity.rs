@@ -111,7 +111,7 @@ impl IdentityService {
     /// Records that an identity has got a certificate.
     async fn record_certificate(&self, entry: AuditEntry, identity: &Identity, remote: IpAddr) {
         let state = self.core.published.state();
-        let entry = audit::attribute(entry, &audit::name_identity(&state, identity), remote);
+        let entry = audit::attribute(entry, &audit::format_identity_name(&state, identity), remote);
         if identity.role == Role::Registry && audit::is_enabled(&state) {
             self.core.extension::<AuditQueue>().add_certificate(
                 HolderRole::Registry,

@@ -45,12 +45,12 @@ pub(crate) fn record_call(path: Option<&str>, response: &http::HeaderMap, durati
         Code::Unimplemented | Code::Unavailable | Code::ResourceExhausted => "other",
         _ => path.and_then(|path| path.strip_prefix("/wharf.v1.")).unwrap_or("other"),
     };
-    instruments.calls.with_label_values(&[method, name_code(code)]).inc();
+    instruments.calls.with_label_values(&[method, format_status_code(code)]).inc();
     instruments.call_durations.with_label_values(&[method]).observe(duration.as_secs_f64());
 }
 
 /// Returns the name of a status, as in the metrics of other gRPC servers.
-fn name_code(code: Code) -> &'static str {
+fn format_status_code(code: Code) -> &'static str {
     const NAMES: [&str; 17] = [
         "OK",
         "Canceled",

@@ -109,7 +109,7 @@ impl ProjectApi for ProjectService {
         let contents = Contents::new(call.vault.key_for_new_data(&state)?, &state, &stack);
         let mut missing = BTreeMap::new();
         for chunk in &chunks {
-            let id = contents.name_chunk(&digest_chunk(chunk));
+            let id = contents.compute_chunk_id(&digest_chunk(chunk));
             if state.project_content(&stack, &id).is_none() {
                 let content = contents.seal(&id, chunk, Vec::new())?;
                 missing.insert(id, content);
@@ -146,7 +146,7 @@ impl ProjectApi for ProjectService {
         let listing = contents.read_listing(version)?;
         let mut chunks = BTreeMap::new();
         for (digest, _) in listing.chunks() {
-            chunks.insert(digest.to_owned(), contents.read(&contents.name_chunk(digest))?.into());
+            chunks.insert(digest.to_owned(), contents.read(&contents.compute_chunk_id(digest))?.into());
         }
         let project = Project { listing: Some(listing), chunks, ..Project::default() };
         Ok(Response::new(ReadProjectResponse { project: Some(project) }))
@@ -175,7 +175,7 @@ impl ProjectApi for ProjectService {
         let mut found = Vec::new();
         let mut bytes = 0;
         for digest in &chunks {
-            let id = contents.name_chunk(digest);
+            let id = contents.compute_chunk_id(digest);
             if allowed_ids.binary_search(&id).is_err() {
                 return Err(Status::invalid_argument("chunks: one is not part of these files"));
             }

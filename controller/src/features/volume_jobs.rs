@@ -79,7 +79,7 @@ impl Feature for Hooks {
 }
 
 /// Returns the word for the job of a request in the list of jobs.
-pub(crate) fn name_kind(request: &VolumeJobRequest) -> &'static str {
+pub(crate) fn describe_job_kind(request: &VolumeJobRequest) -> &'static str {
     match request.what {
         Some(What::CreateSnapshot(_)) => "snapshot",
         Some(What::CreateBackup(_)) => "backup",

@@ -221,7 +221,7 @@ pub struct PreferredRegistry<'a> {
 impl PreferredRegistry<'_> {
     /// Returns `image` prefixed with this registry: `web:1` becomes `HOST/web:1`. Returns `None` if the name
     /// is empty or already has a registry, or if this registry is the default registry anyway.
-    pub fn name_image(&self, image: &str) -> Option<String> {
+    pub fn format_full_image_name(&self, image: &str) -> Option<String> {
         let is_short = !image.is_empty() && explicit_registry(image).is_none();
         (is_short && self.host != self.default_registry).then(|| format!("{}/{image}", self.host))
     }
@@ -243,12 +243,12 @@ impl PreferredRegistry<'_> {
         let is_known = |name: &String| {
             self.built.contains(name) || current.0.values().any(|image| strip_digest(image) == name)
         };
-        let names = images.iter().filter_map(|image| self.name_image(&image.container.image));
+        let names = images.iter().filter_map(|image| self.format_full_image_name(&image.container.image));
         let names: BTreeSet<String> = names.filter(|name| !is_known(name)).collect();
         let answers = ask_all(&names, |name| resolver.has_image(name)).await;
         let mut problems = Vec::new();
         for Image { service, container } in images {
-            let Some(image) = self.name_image(&container.image) else { continue };
+            let Some(image) = self.format_full_image_name(&container.image) else { continue };
             match answers.get(image.as_str()) {
                 // `None` means that the image is known to be in this registry, so there was no request.
                 None | Some(Ok(true)) => container.image = image,

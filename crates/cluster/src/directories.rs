@@ -93,7 +93,7 @@ pub fn list_outer_paths(path: &str) -> impl Iterator<Item = &str> {
 /// A plain path stays readable, with `--` for each slash: `./app/data` becomes `shop_dir.app--data`. Other
 /// paths are shortened and get a hash.
 #[must_use]
-pub fn name_volume(stack: &str, path: &str) -> String {
+pub fn format_volume_name(stack: &str, path: &str) -> String {
     if path == "." {
         return format!("{stack}_project.dir");
     }
@@ -135,7 +135,7 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
     let mut arrangement = existing.clone();
     for used in uses.iter().filter(|used| used.is_writable && existing.find_path(used.source).is_none()) {
         let spec = DirectorySpec { path: used.source.to_owned(), ..DirectorySpec::default() };
-        let name = name_volume(stack, used.source);
+        let name = format_volume_name(stack, used.source);
         arrangement.volumes.insert(spec.path.clone(), PathVolume { name, spec });
     }
 

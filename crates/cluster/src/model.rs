@@ -85,7 +85,7 @@ pub use backup::{
     RETENTION_RULES, RepositoryCheck,
 };
 pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
-pub(crate) use branch_preview::name_host_prefix;
+pub(crate) use branch_preview::format_host_prefix;
 pub use branch_preview::{PREVIEW_MARK, find_preview_label};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
@@ -175,7 +175,7 @@ pub use standalone_container::{
 };
 pub use standby::{
     Failover, Standby, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase,
-    StandbyPolicy, StandbyStep, name_kept_snapshot,
+    StandbyPolicy, StandbyStep, format_kept_snapshot_name,
 };
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};

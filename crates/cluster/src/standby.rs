@@ -26,7 +26,7 @@ mod leftovers;
 mod member;
 mod planner;
 
-pub use crate::{model::name_kept_snapshot, state::volumes::standby_units::Unit};
+pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
 pub use leftovers::{Leftover, is_home, judge_leftover};
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;

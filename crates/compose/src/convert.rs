@@ -56,12 +56,12 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
                 labels: volume.labels.clone(),
                 external: volume.external,
                 options: volume.driver_opts.clone(),
-                csi: volume.csi.as_ref().map(|spec| files::name_csi_secrets(project, spec).into()),
+                csi: volume.csi.as_ref().map(|spec| files::qualify_csi_secrets(project, spec).into()),
                 driver: volume.plugin().unwrap_or_default().to_owned(),
                 backup: volume
                     .backup
                     .as_ref()
-                    .map(|policy| files::name_backup_secrets(project, policy).into()),
+                    .map(|policy| files::qualify_backup_secrets(project, policy).into()),
                 standby: volume.standby,
                 // Only set for the volumes that the controllers create for writable paths of the project.
                 directory: None,

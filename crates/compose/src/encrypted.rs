@@ -57,7 +57,7 @@ impl MarkNames {
 }
 
 /// Returns the variable in the name of a mark.
-pub(crate) fn name_variable(mark: &str) -> &str {
+pub(crate) fn extract_variable_name(mark: &str) -> &str {
     mark.split('#').next().unwrap_or(mark)
 }
 
@@ -139,7 +139,7 @@ impl EncryptedVariables {
         let mut found = None;
         replace_marks(text, |name| {
             if found.is_none() && self.has_mark(name) {
-                found = Some(name_variable(name).to_owned());
+                found = Some(extract_variable_name(name).to_owned());
             }
             None
         });

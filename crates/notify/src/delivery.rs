@@ -99,7 +99,7 @@ impl AcceptedBy {
 
 /// Adds the position of a recipient to a failure, such as "chat 2 of 3", if there are several. The
 /// recipient's name is not used, because it is part of the secret URL.
-pub(crate) fn name_recipient(failure: Failure, noun: &str, index: usize, count: usize) -> Failure {
+pub(crate) fn add_recipient_position(failure: Failure, noun: &str, index: usize, count: usize) -> Failure {
     match count {
         1 => failure,
         _ => Failure { reason: format!("{noun} {} of {count}: {}", index + 1, failure.reason), ..failure },
@@ -130,7 +130,7 @@ impl Hook {
             }
             match self.send(client, request, now).await {
                 Ok(()) => state.accepted.add(message, &recipient),
-                Err(failure) => failures.push(name_recipient(failure, "chat", index, count)),
+                Err(failure) => failures.push(add_recipient_position(failure, "chat", index, count)),
             }
         }
         state.accepted.conclude(message, failures)

@@ -105,7 +105,7 @@ impl Endpoint {
 
     /// Returns the name of the service.
     #[must_use]
-    pub fn name_service(&self) -> &'static str {
+    pub fn describe_service(&self) -> &'static str {
         let hook = match &self.transport {
             Transport::Http(hook) => hook,
             Transport::Matrix(_) => return "matrix",

@@ -11,7 +11,7 @@ use url::Url;
 
 use crate::{
     Failure,
-    delivery::{Delivered, DeliveryState, HttpClient, name_recipient},
+    delivery::{Delivered, DeliveryState, HttpClient, add_recipient_position},
     hook::Request,
     options::{Options, locate_server, read_login},
     response::Response,
@@ -86,7 +86,7 @@ impl Matrix {
             }
             match api.send_message(room, message).await {
                 Ok(()) => state.accepted.add(message, room),
-                Err(failure) => failures.push(name_recipient(failure, "room", index, rooms.len())),
+                Err(failure) => failures.push(add_recipient_position(failure, "room", index, rooms.len())),
             }
         }
         state.accepted.conclude(message, failures)

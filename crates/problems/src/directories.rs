@@ -59,8 +59,8 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     if volume.conflicts.is_empty() {
         return None;
     }
-    let name_file = |inner: &String| wharf_proto::project::join_paths(path, inner);
-    let files = Vec::from_iter(volume.conflicts.iter().map(name_file)).join(", ");
+    let format_file_path = |inner: &String| wharf_proto::project::join_paths(path, inner);
+    let files = Vec::from_iter(volume.conflicts.iter().map(format_file_path)).join(", ");
     let reason = format!(
         "Both the project and a container have changed {files}. The containers keep their version, and that of the project is in \
          the directory {CONFLICTS_NAME} of volume {name}. A file that the project has removed stays until you delete it."

@@ -27,7 +27,7 @@ macro_rules! define_kinds {
                 }
             }
 
-            fn name_subject(self, name: &str) -> Subject<'_> {
+            fn make_subject(self, name: &str) -> Subject<'_> {
                 match self {
                     $(Kind::$variant => Subject::$subject(name),)*
                 }
@@ -216,9 +216,9 @@ impl<'a> ProblemId<'a> {
         if self.kind == Kind::FailedOver
             && let Some((volume, _snapshot)) = self.name.split_once('/')
         {
-            return self.kind.name_subject(volume);
+            return self.kind.make_subject(volume);
         }
-        self.kind.name_subject(self.name)
+        self.kind.make_subject(self.name)
     }
 }
 

@@ -47,7 +47,7 @@ pub fn build_parser() -> Command {
     let short_list = format!(
         "{}\n\n{style}More commands:{style:#}\n{}",
         describe(&groups[0]),
-        name_commands(&groups[1..])
+        format_command_names(&groups[1..])
     );
     root.mut_subcommands(|command| command.hide(true))
         .override_usage("wharf [OPTIONS] <COMMAND>")
@@ -76,7 +76,7 @@ fn describe_commands(group: &Group) -> String {
 }
 
 /// Returns the names of the commands after the heading of their group.
-fn name_commands(groups: &[Group]) -> String {
+fn format_command_names(groups: &[Group]) -> String {
     /// Number of names that fit into 80 columns.
     const NAMES_PER_LINE: usize = 7;
     let mut lines = Vec::new();
@@ -104,7 +104,7 @@ mod tests {
         visible.sort_unstable();
         assert_eq!(grouped, visible, "GROUPS must name each command once");
         let groups = group_commands(&root);
-        for text in groups.iter().map(describe_commands).chain([name_commands(&groups)]) {
+        for text in groups.iter().map(describe_commands).chain([format_command_names(&groups)]) {
             assert!(text.lines().all(|line| line.len() <= 80), "shorten the longest line:\n{text}");
         }
     }

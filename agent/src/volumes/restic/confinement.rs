@@ -127,17 +127,17 @@ impl Confinement {
             // at any time, and the kernel refuses to mount a replaced file. Executables are mounted, because
             // a copy could not be executed while a forked child still has it open for writing.
             if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 == 0) {
-                let file = if_exists(File::open(&path)).map_err(name_path(&path))?;
+                let file = if_exists(File::open(&path)).map_err(add_path_to_error(&path))?;
                 files.extend(file.map(|file| (path, file)));
                 continue;
             }
-            let copy = copy_mounts(&path).map_err(name_path(&path))?;
-            make_mounts_read_only(copy.as_fd()).map_err(name_path(&path))?;
+            let copy = copy_mounts(&path).map_err(add_path_to_error(&path))?;
+            make_mounts_read_only(copy.as_fd()).map_err(add_path_to_error(&path))?;
             mount_trees.push((path, copy));
         }
         mount_trees.push((self.cache.clone(), copy_mounts(&self.cache)?));
         for path in self.repository.as_deref().into_iter().chain(directory) {
-            mount_trees.push((path.to_owned(), copy_without_links(path).map_err(name_path(path))?));
+            mount_trees.push((path.to_owned(), copy_without_links(path).map_err(add_path_to_error(path))?));
         }
         // Parents are mounted first, so that they do not hide the mounts below them.
         mount_trees.sort_by(|first, second| first.0.cmp(&second.0));
@@ -150,10 +150,10 @@ impl Confinement {
         chdir("/")?;
         // Populate the new root.
         for (path, file) in &files {
-            write_file(file, path).map_err(name_path(path))?;
+            write_file(file, path).map_err(add_path_to_error(path))?;
         }
         for (path, copy) in &mount_trees {
-            attach(copy, path).map_err(name_path(path))?;
+            attach(copy, path).map_err(add_path_to_error(path))?;
         }
         for (path, content) in &self.secrets {
             write_file(content.as_slice(), Path::new(path))?;
@@ -220,6 +220,6 @@ fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
 }
 
 /// Returns a function that adds a path to an error.
-fn name_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+fn add_path_to_error(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::other(format!("{}: {error}", path.display()))
 }

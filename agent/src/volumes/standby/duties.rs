@@ -33,7 +33,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
-use wharf_cluster::standby::{Leftover, name_kept_snapshot};
+use wharf_cluster::standby::{Leftover, format_kept_snapshot_name};
 
 use super::placement::{Placement, TreeCopy, find_unit};
 use super::sender::{Rounds, ask_standby};
@@ -228,7 +228,7 @@ impl Duties {
             placement.store.create_live(Some(copy))?;
             step_record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             // If this node has a plain volume of the same name, `adopt` keeps its data as this snapshot.
-            let snapshot = name_kept_snapshot(step_record.written_epoch);
+            let snapshot = format_kept_snapshot_name(step_record.written_epoch);
             step_record.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
         })
         .await?;
@@ -451,7 +451,7 @@ impl Duties {
                 // After a handover, the other node has all writes, so no snapshot is needed.
                 let was_handed_over = record.member.is_sealed() && record.volumes.contains(name);
                 if !was_handed_over {
-                    let snapshot = name_kept_snapshot(record.written_epoch);
+                    let snapshot = format_kept_snapshot_name(record.written_epoch);
                     placement.save(name, &placement.store.live().join(name), &snapshot)?;
                 }
                 placement.give_up(name)?;
@@ -478,7 +478,7 @@ impl Duties {
                 let record = record.clone();
                 self.run_on_disk(move |placement| {
                     let source = placement.store.locate_snapshot(&copy);
-                    let snapshot = name_kept_snapshot(record.member.order().epoch);
+                    let snapshot = format_kept_snapshot_name(record.member.order().epoch);
                     record
                         .known
                         .iter()

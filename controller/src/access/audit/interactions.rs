@@ -16,7 +16,7 @@ pub(crate) fn describe_interaction(
 ) -> Option<AuditEntry> {
     let path = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (action, detail) = match interaction.what.as_ref()? {
-        What::Exec(exec) => ("task.exec", name_program(&exec.command, exec.privileged)),
+        What::Exec(exec) => ("task.exec", format_program_name(&exec.command, exec.privileged)),
         What::Attach(attach) => ("task.attach", if attach.input { "with input" } else { "" }.to_owned()),
         What::CopyOut(copy) => ("task.copy-out", path(&copy.path)),
         What::CopyIn(copy) => ("task.copy-in", path(&copy.path)),
@@ -106,7 +106,7 @@ pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> 
 ///
 /// A client can also put a whole command line, or `NAME=value`, in the place of the program. So the name ends
 /// at the first character that paths seldom have: `mysql -psecret` gives `mysql`.
-fn name_program(command: &[String], is_privileged: bool) -> String {
+fn format_program_name(command: &[String], is_privileged: bool) -> String {
     let program = command.first().map_or("", String::as_str);
     let end =
         program.find(|c: char| !c.is_ascii_alphanumeric() && !"/._-+".contains(c)).unwrap_or(program.len());

@@ -64,7 +64,7 @@ pub(crate) fn list_routes(
     let mut helpers = Vec::new();
     for (route, source) in routing.table.routes.iter().zip(&routing.sources) {
         // The caller learns that the service is in use, even if the route's stack is hidden from the caller.
-        let name_if_readable = |name: &String| {
+        let reveal_if_readable = |name: &String| {
             if rights.allows(Action::Read, &route.stack) { name.clone() } else { String::new() }
         };
         let helpers_in_other_stacks = source
@@ -74,8 +74,8 @@ pub(crate) fn list_routes(
         helpers.extend(helpers_in_other_stacks.map(|(helper_stack, service)| RouteHelper {
             stack: helper_stack.clone(),
             service: service.to_string(),
-            route_stack: name_if_readable(&route.stack),
-            route: name_if_readable(&route.name),
+            route_stack: reveal_if_readable(&route.stack),
+            route: reveal_if_readable(&route.name),
         }));
     }
     Routes { routes, problems: problems.collect(), helpers }

@@ -29,7 +29,7 @@ use crate::{
     access::{
         Call, ResponseStream,
         audit::describe_interaction,
-        command_owners::name_owner,
+        command_owners::format_command_owner,
         gate::{Caller, RightsCheck},
     },
     core::Core,
@@ -104,7 +104,7 @@ pub(super) async fn start_interaction(
         _ => None,
     };
     // The node remembers the owner of a command, so that it can kill the command if the owner loses access.
-    let owner = name_owner(&caller, &call.actor).unwrap_or_default();
+    let owner = format_command_owner(&caller, &call.actor).unwrap_or_default();
     let stream_request = images::create_request(&state, call.rights(), task, owner, interaction);
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
     // Relay the frames, restricted to what the client may do and see.

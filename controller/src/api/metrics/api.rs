@@ -10,7 +10,7 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::controllers::{describe_controller, name_controller};
+use super::controllers::{describe_controller, format_controller_label};
 use crate::{
     core::Core,
     leader::dispatcher::{Dispatcher, Sessions},
@@ -56,7 +56,8 @@ impl Collector {
         let mut page = Page::default();
         let texts = join_all(state.controllers().map(|controller| self.ask_controller(controller))).await;
         for (controller, text) in state.controllers().zip(texts) {
-            let labels = Labels::default().with("controller", &name_controller(&state, controller.id));
+            let labels =
+                Labels::default().with("controller", &format_controller_label(&state, controller.id));
             page.add(
                 "wharf_controller_up",
                 "1 if the controller has sent its metrics.",

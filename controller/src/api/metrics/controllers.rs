@@ -9,7 +9,7 @@ use wharf_metrics::{Labels, Page};
 
 /// Returns the value of the label `controller`. A new controller can have the name of the one that it
 /// replaces, but their series must differ. So the later one gets its id appended: `NAME (ID)`.
-pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
+pub(super) fn format_controller_label(state: &State, id: ControllerId) -> String {
     let Some(controller) = state.controller(id) else { return id.to_string() };
     let is_taken = state.controllers().any(|other| other.id < id && other.name == controller.name);
     if is_taken { format!("{} ({id})", controller.name) } else { controller.name.clone() }
@@ -18,7 +18,7 @@ pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
 /// Returns the metrics of this controller in the text format.
 pub(super) fn describe_controller(core: &Core, credentials: &Credentials, data_dir: &Path) -> String {
     let state = core.published.state();
-    let name = name_controller(&state, core.id);
+    let name = format_controller_label(&state, core.id);
     let mut page = Page::default();
     let labels = Labels::default().with("controller", &name);
     page.add("wharf_controller_info", "Version of a controller.", &labels.with("version", OWN_VERSION), 1);

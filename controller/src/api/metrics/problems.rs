@@ -19,7 +19,7 @@ struct Series<'a> {
 
 /// Returns the value of the label `state`. A problem is `planned` if an intended action explains it, and a
 /// `consequence` if another problem causes it.
-fn name_state(problem: &Problem) -> &'static str {
+fn choose_state_label(problem: &Problem) -> &'static str {
     if problem.silenced_until > 0 {
         "silenced"
     } else if !problem.planned.is_empty() {
@@ -43,7 +43,7 @@ pub(super) fn add_problems(page: &mut Page, problems: &[Problem], rights: &Right
             severity: &problem.severity,
             kind: &problem.kind,
             stack: &problem.stack,
-            state: name_state(problem),
+            state: choose_state_label(problem),
         };
         *counts.entry(series).or_default() += 1;
     }

@@ -40,12 +40,12 @@ pub(super) fn add_proxy(page: &mut Page, node: &Labels, rights: &Rights, counter
     {
         // Routers and services are named `NAME@STACK`. A request that has none is counted only for its entry
         // point.
-        let name_object = |name: &str| (!name.is_empty()).then(|| format!("{name}@{}", route.stack));
+        let format_object_name = |name: &str| (!name.is_empty()).then(|| format!("{name}@{}", route.stack));
         for (RequestKind { code, entrance, method, protocol }, counts) in &route.requests {
             let objects = [
                 ("entrypoint", Some(entrance.name().to_owned())),
-                ("router", name_object(&route.route)),
-                ("service", name_object(&route.backend)),
+                ("router", format_object_name(&route.route)),
+                ("service", format_object_name(&route.backend)),
             ];
             for (kind, name) in objects {
                 let Some(name) = name else { continue };

@@ -12,7 +12,7 @@ use wharf_cluster::{
 use wharf_proto::v1::PlanStackResponse;
 
 /// Returns the additional data that binds a secret to its source and its purpose.
-fn name_secret(source: &str, secret: SourceSecret) -> String {
+fn format_secret_binding(source: &str, secret: SourceSecret) -> String {
     let purpose = match secret {
         SourceSecret::DeployKey => "deploy-key",
         SourceSecret::Token => "token",
@@ -45,9 +45,10 @@ impl Vault {
     ) -> Result<(), Status> {
         source.secrets.remove(&secret);
         if !plain.is_empty() {
-            source
-                .secrets
-                .insert(secret, self.encrypt_for_source(state, &name_secret(&source.name, secret), plain)?);
+            source.secrets.insert(
+                secret,
+                self.encrypt_for_source(state, &format_secret_binding(&source.name, secret), plain)?,
+            );
         }
         Ok(())
     }
@@ -59,7 +60,7 @@ impl Vault {
         source: &Source,
         secret: SourceSecret,
     ) -> Result<Option<Vec<u8>>, Status> {
-        let name = name_secret(&source.name, secret);
+        let name = format_secret_binding(&source.name, secret);
         source
             .secrets
             .get(&secret)

@@ -99,7 +99,7 @@ pub fn check_cluster_is_empty(state: &State) -> Result<(), Status> {
     // One controller is skipped, because even an empty cluster has this one.
     let other_controllers = state.controllers().skip(1).map(|_| "more controllers");
     // One plural noun, such as "services", for each item that users would miss.
-    let kinds = other_controllers.chain(state.snapshot_items().filter_map(|item| item.name_user_data()));
+    let kinds = other_controllers.chain(state.snapshot_items().filter_map(|item| item.describe_user_data()));
     // A snapshot lists the items of a kind one after the other, so counting consecutive equal nouns suffices.
     let mut counts: Vec<(&str, usize)> = Vec::new();
     for kind in kinds {

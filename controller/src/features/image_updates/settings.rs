@@ -48,12 +48,12 @@ fn change(labels: &mut ImageLabels, name: &str, value: &str) -> Result<(), Inval
 }
 
 fn describe(ImageLabels { reads_watchtower, filter, policy }: &ImageLabels) -> BTreeMap<String, String> {
-    let name_switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
+    let format_switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
     let format_time = |time: Millis| humantime::format_duration(time.to_duration()).to_string();
     let all = [
-        ("watchtower-labels", name_switch(*reads_watchtower)),
+        ("watchtower-labels", format_switch(*reads_watchtower)),
         ("label", filter.clone()),
-        ("report-only", name_switch(policy.report_only)),
+        ("report-only", format_switch(policy.report_only)),
         ("interval", format_time(policy.interval)),
         ("min-age", format_time(policy.min_age)),
         ("window", policy.window.clone()),

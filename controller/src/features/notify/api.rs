@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use tonic::{Request, Response, Status};
 
-use super::delivery::{name_secret, parse_url, send};
+use super::delivery::{format_secret_binding, parse_url, send};
 use crate::{
     access::{Call, audit, outgoing::admit, refuse, write},
     core::{
@@ -133,11 +133,13 @@ fn prepare_target(call: &Call, state: &State, request: &AddTargetRequest) -> Res
     }
     let (host, port) = endpoint.find_server();
     check_connection(state, call.rights(), None, host, port).map_err(refuse)?;
-    let url =
-        call.vault.key_for_new_data(state)?.encrypt(&name_secret(&request.name), request.url.as_bytes());
+    let url = call
+        .vault
+        .key_for_new_data(state)?
+        .encrypt(&format_secret_binding(&request.name), request.url.as_bytes());
     let spec = TargetSpec {
         name: request.name.as_str().into(),
-        service: endpoint.name_service().to_owned(),
+        service: endpoint.describe_service().to_owned(),
         url: url.map_err(|error| Status::internal(format!("cannot encrypt the URL: {error}")))?.into(),
         ca_pem: request.ca_pem.clone(),
         owner: find_owner(call),
@@ -191,7 +193,7 @@ async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), S
 
 fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {
     let spec = &target.spec;
-    let name_owner = |id: &str| {
+    let describe_owner = |id: &str| {
         let name = state.account(id).map(|(name, _)| name).or_else(|| state.find_removed_name(id));
         name.map_or(id, |name| &**name).to_owned()
     };
@@ -199,7 +201,7 @@ fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {
     v1::Target {
         name: spec.name.to_string(),
         service: spec.service.clone(),
-        owner: spec.owner.as_deref().map(name_owner).unwrap_or_default(),
+        owner: spec.owner.as_deref().map(describe_owner).unwrap_or_default(),
         added_by: spec.added_by.clone(),
         stacks: spec.stacks.iter().map(ToString::to_string).collect(),
         critical_only: spec.is_critical_only,

@@ -41,7 +41,7 @@ const MAIL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
 /// Returns the text that binds an encrypted URL to its target.
-pub(super) fn name_secret(target: &str) -> String {
+pub(super) fn format_secret_binding(target: &str) -> String {
     format!("notify/{target}")
 }
 
@@ -147,7 +147,7 @@ pub(super) async fn send(
 ) -> Result<Delivered, Failure> {
     let state = core.published.state();
     let key = core.vault.key_for_stored_data(&state).map_err(|status| Failure::new(status.message()))?;
-    let url = key.decrypt(&name_secret(&spec.name), spec.url.bytes()).map_err(Failure::new)?;
+    let url = key.decrypt(&format_secret_binding(&spec.name), spec.url.bytes()).map_err(Failure::new)?;
     let endpoint = parse_url(&String::from_utf8_lossy(&url), spec.interval).map_err(Failure::new)?;
     let rights = Rights::of_owner(&state, spec.owner.as_deref());
     let cluster = state.cluster().map(|info| info.id.clone()).unwrap_or_default();

@@ -27,12 +27,12 @@ impl<'a> Contents<'a> {
 
     /// Returns the id under which the chunk with this digest is stored. The id is a keyed hash, so it does
     /// not allow guessing the content, as the plain digest would.
-    pub(super) fn name_chunk(&self, digest: &str) -> Arc<str> {
+    pub(super) fn compute_chunk_id(&self, digest: &str) -> Arc<str> {
         self.key.digest(&format!("project-chunk/{}", self.stack), digest.as_bytes()).into()
     }
 
     /// Returns the id of an encoded listing, which is the version of its files.
-    pub(super) fn name_listing(&self, encoded: &[u8]) -> Arc<str> {
+    pub(super) fn compute_listing_id(&self, encoded: &[u8]) -> Arc<str> {
         self.key.digest(&format!("project-listing/{}", self.stack), encoded).into()
     }
 

@@ -28,11 +28,11 @@ use super::{
     mount_kinds::PreviousMounts,
     node_paths::SeparatedBinds,
     source_contents::SourceContent,
-    staging::{MountOutcome, OfferedBind, PartialFiles, Staging, find_container, name_files},
+    staging::{MountOutcome, OfferedBind, PartialFiles, Staging, describe_source_files, find_container},
     versions::has_same_files,
 };
 use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
+    directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name},
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
 };
@@ -314,7 +314,7 @@ impl<'a> Staging<'a> {
         binding: Option<Binding>,
     ) {
         let name = if let SourceContent::Files(tree) = content {
-            name_files(&offer.source, tree)
+            describe_source_files(&offer.source, tree)
         } else {
             offer.source.clone()
         };
@@ -435,7 +435,7 @@ impl<'a> Staging<'a> {
 /// silently never run.
 fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(), Status> {
     let DirectoryMount { source, volume, subpath, .. } = mount;
-    let name = name_volume(&spec.name, source);
+    let name = format_volume_name(&spec.name, source);
     if subpath.is_empty() || !spec.volumes.contains_key(&name) {
         return Ok(());
     }

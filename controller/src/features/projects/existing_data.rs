@@ -15,7 +15,7 @@ use tonic::Status;
 use super::{
     directories::locate_project,
     mount_kinds::{PreviousMounts, remove_dots},
-    staging::{OfferedBind, Staging, name_files, name_first, refuse_lost_files},
+    staging::{OfferedBind, Staging, describe_source_files, format_first_paths, refuse_lost_files},
 };
 use wharf_cluster::{
     directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
@@ -61,7 +61,8 @@ impl<'a> Staging<'a> {
                 state.is_volume_lost(volume) || (had_stored_files && has_data(state, volume))
             });
         // Set if only parts of the source are data: the names of these parts.
-        let left_out = self.find_partial_tree(data).map(|partial| name_first(partial.data_paths.iter()));
+        let left_out =
+            self.find_partial_tree(data).map(|partial| format_first_paths(partial.data_paths.iter()));
         // In this case the volume has the data, and the other files are still stored with the stack.
         let still_gets_changes = volume_has_data && left_out.is_some();
         if had_stored_files && !still_gets_changes {
@@ -107,7 +108,7 @@ impl<'a> Staging<'a> {
             node: String::new(),
             can_stay: self.can_stay(spec, offer),
         };
-        let service = self.staged.name_service(&offer.service);
+        let service = self.staged.format_service_name(&offer.service);
         self.staged.uploads.entry(source.clone()).or_insert((service, upload));
         Ok(())
     }
@@ -152,7 +153,7 @@ impl<'a> Staging<'a> {
         let text = format!(
             "{} is merged into volume {volume}. It replaces the files of the same names that no container has changed, and all \
              others stay",
-            name_files(source, tree)
+            describe_source_files(source, tree)
         );
         // If the source is mounted already, it has had no files so far. A rollback to that template cannot
         // restore the files that are replaced now, so the note becomes a warning.

@@ -20,7 +20,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Privilege, check_privilege},
-    directories::{Arrangement, find_inner_path, has_data, name_volume},
+    directories::{Arrangement, find_inner_path, format_volume_name, has_data},
     model::DirectoryMount,
     state::State,
 };
@@ -55,7 +55,7 @@ pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Resu
     let sessions = require_sessions(&call.core)?;
     // The agent checks that it sees the same directory as the client. That request needs the name of any
     // volume of the stack.
-    let name = name_volume(&stack, ".");
+    let name = format_volume_name(&stack, ".");
     let checked = timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name, directory)).await;
     Ok(matches!(checked, Ok(Ok(()))).then(|| node.name.clone()))
 }
@@ -95,7 +95,7 @@ impl<'a> Staging<'a> {
         }
         // Then the mounts for which `locate` has found a node in this request.
         for OfferedBind { offer, path, .. } in binds.iter().filter(|bind| !bind.offer.node.is_empty()) {
-            let name = name_volume(stack, &offer.source);
+            let name = format_volume_name(stack, &offer.source);
             let has_own_volume =
                 arrangement.find_mount(&offer.source).is_some_and(|mount| mount.volume == name);
             if has_own_volume && self.can_stay(spec, offer) {
@@ -116,7 +116,7 @@ impl<'a> Staging<'a> {
     /// * Only parts of the directory are data, and the other files are stored with the stack.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
-        let name = name_volume(self.contents.stack, &offer.source);
+        let name = format_volume_name(self.contents.stack, &offer.source);
         let settings = spec.volumes.get(&name).cloned().unwrap_or_default();
         // `directory` is set by the controller, not by the user.
         let has_settings = v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default();

@@ -17,7 +17,7 @@ use super::{
     staging::{OfferedBind, Staging},
 };
 use wharf_cluster::{
-    directories::{find_inner_path, name_volume},
+    directories::{find_inner_path, format_volume_name},
     model::Mount,
     state::State,
 };
@@ -59,7 +59,7 @@ impl<'a> ExistingDirectories<'a> {
         self.mounted.contains(source)
             || self
                 .state
-                .volume(&name_volume(self.stack, source))
+                .volume(&format_volume_name(self.stack, source))
                 .is_some_and(|volume| volume.spec.directory.is_some())
     }
 }

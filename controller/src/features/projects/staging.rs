@@ -221,25 +221,37 @@ impl StagedProject {
         )))
     }
 
-    pub(super) fn name_service(&self, service: &str) -> String {
+    pub(super) fn format_service_name(&self, service: &str) -> String {
         ServiceName::new(&self.stack, service).to_string()
     }
 
     pub(super) fn add_note(&mut self, offer: &OfferedMount, text: String) {
-        self.notes.push(PlannedNote { service: self.name_service(&offer.service), text, is_warning: false });
+        self.notes.push(PlannedNote {
+            service: self.format_service_name(&offer.service),
+            text,
+            is_warning: false,
+        });
     }
 
     /// Adds a note that the plan shows even if the service stays as it is.
     pub(super) fn remind(&mut self, service: &str, text: String) {
-        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: false });
+        self.reminders.push(PlannedNote {
+            service: self.format_service_name(service),
+            text,
+            is_warning: false,
+        });
     }
 
     pub(super) fn warn(&mut self, service: &str, text: String) {
-        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: true });
+        self.reminders.push(PlannedNote {
+            service: self.format_service_name(service),
+            text,
+            is_warning: true,
+        });
     }
 
     pub(super) fn add_differences(&mut self, service: &str, lines: &[String]) {
-        let service = self.name_service(service);
+        let service = self.format_service_name(service);
         self.differences.entry(service).or_default().extend_from_slice(lines);
     }
 }
@@ -448,8 +460,10 @@ impl<'a> Staging<'a> {
                     self.staged.add_differences(&offer.service, &version.changes);
                 } else {
                     let hint = if mount.read_only { "" } else { ", and is mounted read-only" };
-                    let text =
-                        format!("{} is uploaded with the stack{hint}", name_files(&offer.source, tree));
+                    let text = format!(
+                        "{} is uploaded with the stack{hint}",
+                        describe_source_files(&offer.source, tree)
+                    );
                     self.staged.add_note(offer, text);
                 }
                 mount.kind = Some(mount::Kind::Project(ProjectMount {
@@ -539,17 +553,17 @@ pub(super) fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectE
 }
 
 /// Returns a source with the names of its first files, such as `./conf (a.yml, b.yml)`.
-pub(super) fn name_files(source: &str, tree: &ProjectListing) -> String {
+pub(super) fn describe_source_files(source: &str, tree: &ProjectListing) -> String {
     // The first entry is the source itself.
     let files = tree.entries.iter().skip(1).filter(|entry| entry.kind() != Kind::Directory);
-    match name_first(files.map(|entry| &entry.path)) {
+    match format_first_paths(files.map(|entry| &entry.path)) {
         names if names.is_empty() => source.to_owned(),
         names => format!("{source} ({names})"),
     }
 }
 
 /// Returns the first paths of a list, and the number of the others.
-pub(super) fn name_first<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
+pub(super) fn format_first_paths<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
     let names = Vec::from_iter(paths.by_ref().take(MAX_NAMED_FILES).map(String::as_str)).join(", ");
     match paths.count() {
         0 => names,

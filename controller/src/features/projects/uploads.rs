@@ -15,7 +15,7 @@ use crate::{
 use wharf_cluster::{
     access::{STACK_LABEL, Subject},
     command::Command,
-    directories::name_volume,
+    directories::format_volume_name,
     model::DirectorySpec,
 };
 use wharf_proto::{
@@ -39,7 +39,7 @@ pub(super) async fn start(
     check_name("stack", &stack)?;
     call.rights().check_creation(&stack).map_err(refuse)?;
     let sessions = require_sessions(&call.core)?;
-    let name = name_volume(&stack, &source);
+    let name = format_volume_name(&stack, &source);
     let state = call.read_latest().await?.state;
     check_volume_name(&name)?;
     let node = state

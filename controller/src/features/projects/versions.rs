@@ -148,13 +148,13 @@ impl<'a> Versions<'a> {
     pub(super) fn add_listing(&mut self, listing: &ProjectListing) -> Result<Arc<str>, Status> {
         let contents = self.contents;
         let encoded = listing.encode_to_vec();
-        let version = contents.name_listing(&encoded);
+        let version = contents.compute_listing_id(&encoded);
         if contents.state.project_content(contents.stack, &version).is_some() {
             return Ok(version);
         }
         let mut chunk_ids = Vec::new();
         for (digest, size) in listing.chunks() {
-            let id = contents.name_chunk(digest);
+            let id = contents.compute_chunk_id(digest);
             let size = size as u64;
             match contents.state.project_content(contents.stack, &id) {
                 None => {

@@ -73,9 +73,9 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("trusted-proxies", join(&options.trusted_proxies)),
         ("proxy-protocol", join(&options.proxy_protocol)),
         ("max-body", options.max_body.to_string()),
-        ("access-log", name_choice(&ACCESS_LOGS, &options.access_log)),
-        ("traefik-labels", name_choice(&SWITCH, &!ignores_traefik_labels)),
-        ("default-scheme", name_choice(&SCHEMES, prefers_https)),
+        ("access-log", format_choice(&ACCESS_LOGS, &options.access_log)),
+        ("traefik-labels", format_choice(&SWITCH, &!ignores_traefik_labels)),
+        ("default-scheme", format_choice(&SCHEMES, prefers_https)),
         ("traefik-file", describe_file(&FileDeclarations::read(traefik_file))),
         ("node-label", node_label.clone()),
         ("console-host", console_host.clone()),
@@ -84,8 +84,8 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("acme-ca-file", if acme.ca_pem.is_empty() { "" } else { "(set)" }.to_owned()),
         ("eab-kid", join(acme.external_account.iter().map(|account| &account.id))),
         ("email", acme.email.clone()),
-        ("challenges", join(acme.challenges.iter().map(|kind| name_choice(&CHALLENGES, kind)))),
-        ("dns-provider", name_choice(&DNS_APIS, &acme.dns.as_ref().map(|dns| dns.api))),
+        ("challenges", join(acme.challenges.iter().map(|kind| format_choice(&CHALLENGES, kind)))),
+        ("dns-provider", format_choice(&DNS_APIS, &acme.dns.as_ref().map(|dns| dns.api))),
         ("dns-records", join(record_domains)),
         ("dns-take-over", join(takeovers)),
         ("dns-resolvers", join(&acme.resolvers)),
@@ -377,6 +377,6 @@ fn parse_choice<T: Copy>(choices: &[(&str, T)], text: &str) -> Result<T> {
         .with_context(|| format!("{text:.40?} is none of {}", names()))
 }
 
-fn name_choice<T: PartialEq>(choices: &[(&str, T)], value: &T) -> String {
+fn format_choice<T: PartialEq>(choices: &[(&str, T)], value: &T) -> String {
     choices.iter().find(|(_, other)| other == value).map(|(name, _)| (*name).to_owned()).unwrap_or_default()
 }

@@ -88,7 +88,7 @@ fn find_services(state: &State, name: &str) -> Result<Vec<ServiceId>, Status> {
 }
 
 fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
-    let name_service =
+    let format_service_name =
         |id: ServiceId| state.service(id).map(|service| service.name.to_string()).unwrap_or_default();
     let moves = plan.moves.iter().map(|(step, from)| v1::RebalanceMove {
         name: state.task(step.task).map(|task| state.task_name(task)).unwrap_or_default(),
@@ -100,7 +100,7 @@ fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
     });
     // The arrays of a plan hold the values before and after the moves.
     let services = plan.services.iter().map(|gain| v1::RebalancedService {
-        name: name_service(gain.service),
+        name: format_service_name(gain.service),
         nodes_before: gain.nodes[0] as u64,
         nodes_after: gain.nodes[1] as u64,
         most_tasks_before: gain.most_tasks[0] as u64,
@@ -119,7 +119,11 @@ fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
         moves: moves.collect(),
         services: services.collect(),
         nodes: nodes.collect(),
-        staying: plan.staying.iter().map(|(id, reason)| (name_service(*id), (*reason).to_owned())).collect(),
+        staying: plan
+            .staying
+            .iter()
+            .map(|(id, reason)| (format_service_name(*id), (*reason).to_owned()))
+            .collect(),
         incomplete: plan.is_incomplete,
     }
 }

@@ -246,7 +246,7 @@ fn replace_host_keys(source: &mut Source, remote: &Remote, keys: &[String]) -> R
     if keys.is_empty() {
         return Ok(());
     }
-    let host = remote.name_known_host();
+    let host = remote.format_known_host();
     source.host_keys.retain(|line| line.split(' ').next() != Some(host.as_str()));
     for key in keys {
         let words: Vec<&str> = key.split_whitespace().collect();

@@ -119,7 +119,7 @@ impl Builder<'_> {
     }
 
     /// Returns the full name under which an image is pushed.
-    fn name_image(&self, image: &str, stack: &str) -> Result<String, AttemptError> {
+    fn format_full_image_name(&self, image: &str, stack: &str) -> Result<String, AttemptError> {
         let name = match (explicit_registry(image), find_image_store(self.state)) {
             (Some(_), _) => image.to_owned(),
             (None, Some(registry)) => format!("{registry}/{image}"),
@@ -200,12 +200,12 @@ impl Builder<'_> {
         name: &str,
         images: &BTreeMap<String, String>,
     ) -> Result<BuildRequest, AttemptError> {
-        let name_image = |image: &str| self.name_image(image, &project.name);
-        let mut names = vec![name_image(name)?];
+        let format_full_image_name = |image: &str| self.format_full_image_name(image, &project.name);
+        let mut names = vec![format_full_image_name(name)?];
         // A preview pushes neither further tags nor a cache, because other stacks may use them.
         if !self.keys.previews {
             for tag in &build.tags {
-                names.push(name_image(tag)?);
+                names.push(format_full_image_name(tag)?);
             }
         }
         let mut contexts = BTreeMap::new();
@@ -261,8 +261,12 @@ impl Builder<'_> {
             created: String::new(),
             output: ImageOutput::Push,
             credentials: BTreeMap::new(),
-            cache_from: build.cache_from.iter().map(|image| name_image(image)).collect::<Result<_, _>>()?,
-            cache_to: cache_to.map(|(image, _)| name_image(image)).transpose()?,
+            cache_from: build
+                .cache_from
+                .iter()
+                .map(|image| format_full_image_name(image))
+                .collect::<Result<_, _>>()?,
+            cache_to: cache_to.map(|(image, _)| format_full_image_name(image)).transpose()?,
             cache_mode: cache_to.map_or_else(CacheMode::default, |(_, mode)| mode),
         })
     }

@@ -202,7 +202,7 @@ impl Git {
         remote: &Remote,
         pinned: Option<&SocketAddr>,
     ) -> Result<String, AttemptError> {
-        let alias = remote.name_known_host();
+        let alias = remote.format_known_host();
         let is_known =
             self.read_known_hosts()?.lines().any(|line| line.split(' ').next() == Some(alias.as_str()));
         // `ssh` reads the deploy key from this process, as `/proc/PID/fd/NUMBER`.

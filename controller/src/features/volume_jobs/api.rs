@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::{MAX_VOLUMES, RunningJobs, name_kind, run_request};
+use super::{MAX_VOLUMES, RunningJobs, describe_job_kind, run_request};
 use crate::{
     access::{
         Call, ResponseStream,
@@ -163,7 +163,7 @@ pub(crate) async fn start_job(
         let _ = client.send(Ok(message));
     }
     let names = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let running = core.extension::<RunningJobs>().add(&state, name_kind(&request), names, None);
+    let running = core.extension::<RunningJobs>().add(&state, describe_job_kind(&request), names, None);
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(run_request(job, volumes, request));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))

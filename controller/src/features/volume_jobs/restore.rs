@@ -113,7 +113,7 @@ async fn prepare<'a>(
     if loaded.is_err() && matches!(origin, Origin::Snapshot(_)) {
         // The snapshot may be on a node that had the volume before a failover, so name these nodes.
         for volume in volumes {
-            standbys::name_former_nodes(job, volume);
+            standbys::report_former_nodes(job, volume);
         }
     }
     let agents = loaded?;

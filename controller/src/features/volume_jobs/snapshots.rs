@@ -42,7 +42,7 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
         // After a failover, older snapshots are on another node. This tells the user where.
-        standbys::name_former_nodes(job, volume);
+        standbys::report_former_nodes(job, volume);
         job.send_copies(if volume.is_csi {
             csi::list_snapshots(job, volume)?
         } else {

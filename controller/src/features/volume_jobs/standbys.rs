@@ -92,7 +92,7 @@ pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<
 
 /// Sends the user a note for each other node that has had the volume. Snapshots are not copied to a standby,
 /// so they stay on that node after a failover.
-pub(super) fn name_former_nodes(job: &Job, volume: &JobVolume) {
+pub(super) fn report_former_nodes(job: &Job, volume: &JobVolume) {
     let state = job.core.published.state();
     // The user has already chosen another node.
     if volume.is_elsewhere {

@@ -52,7 +52,7 @@ pub(crate) enum StateWork {
 
 impl StateWork {
     /// Returns the word for the job in the list of jobs.
-    pub(crate) fn name_kind(&self) -> &'static str {
+    pub(crate) fn describe_job_kind(&self) -> &'static str {
         match self {
             StateWork::SetRepository(_) | StateWork::CreateBackup => "backup of the state",
             StateWork::RemoveRepository => "removal",

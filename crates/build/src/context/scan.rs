@@ -24,7 +24,7 @@ fn read_error(path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error + '_ {
     move |error| anyhow!("cannot read {}: {error}", path.display())
 }
 
-fn name_error(path: &Path) -> anyhow::Error {
+fn make_invalid_name_error(path: &Path) -> anyhow::Error {
     anyhow!(
         "the name of {} is not valid UTF-8: rename the file, or exclude it with .dockerignore",
         path.display()
@@ -157,7 +157,7 @@ impl Walk<'_> {
                 if is_directory_excluded {
                     continue;
                 }
-                return Err(name_error(&child));
+                return Err(make_invalid_name_error(&child));
             };
             let name =
                 if directory_name.is_empty() { base.to_owned() } else { format!("{directory_name}/{base}") };
@@ -191,7 +191,7 @@ impl Walk<'_> {
     fn scan_file(&mut self, path: &Path, name: String, metadata: &Metadata) -> Result<()> {
         let kind = if metadata.is_symlink() {
             let target = fs::read_link(path).map_err(read_error(path))?;
-            let target = target.into_os_string().into_string().map_err(|_| name_error(path))?;
+            let target = target.into_os_string().into_string().map_err(|_| make_invalid_name_error(path))?;
             EntryKind::Link(target)
         } else if metadata.is_file() {
             let (digest, size) = self.find_digest(path, &name, metadata)?;

@@ -306,7 +306,7 @@ impl Collection<'_> {
             let offer = OfferedMount {
                 service: candidate.service.to_owned(),
                 target: candidate.mount.target.clone(),
-                source: self.name_source(candidate),
+                source: self.format_relative_source(candidate),
                 path: None,
                 meaning: meaning.into(),
                 // The user chooses the meaning with `x-wharf-from` or with `:rw`.
@@ -323,7 +323,7 @@ impl Collection<'_> {
     }
 
     /// Returns the source relative to the project's directory, such as `./conf` or `../shared`.
-    fn name_source(&self, candidate: &Candidate<'_>) -> String {
+    fn format_relative_source(&self, candidate: &Candidate<'_>) -> String {
         let directory = self.origin.input.find_project_dir();
         let source = Path::new(candidate.source);
         let shared = find_common_ancestor(&directory, source);
@@ -348,7 +348,7 @@ impl Collection<'_> {
                 format!(
                     "services.{}: {} has x-wharf-from: project, but {reason}; nothing was changed",
                     candidate.service,
-                    self.name_source(candidate)
+                    self.format_relative_source(candidate)
                 ),
             )),
             (_, Err(reason)) => Ok(Classification {

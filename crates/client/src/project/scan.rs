@@ -66,7 +66,7 @@ pub(super) fn list_entries(
             TreeEntry::Other => {
                 return Err(UploadBlocker::new(format!(
                     "{} is a socket, a pipe or a device",
-                    name_entry(&path)
+                    describe_entry_path(&path)
                 )));
             }
         };
@@ -102,7 +102,7 @@ pub(super) fn read_files(
         if content.len() as u64 != entry.size {
             return Err(UploadBlocker::new(format!(
                 "{} has changed while it was read",
-                name_entry(&entry.path)
+                describe_entry_path(&entry.path)
             )));
         }
         *entry = create_file(std::mem::take(&mut entry.path), entry.mode, &content, &mut chunks);
@@ -131,10 +131,10 @@ pub(super) fn create_link(path: String, target: &Path) -> Option<ProjectEntry> {
 }
 
 /// Returns the name of an entry in messages. The empty path is the mount's source itself.
-fn name_entry(path: &str) -> &str {
+fn describe_entry_path(path: &str) -> &str {
     if path.is_empty() { "it" } else { path }
 }
 
 fn explain_failure(path: &str, error: &std::io::Error) -> UploadBlocker {
-    UploadBlocker::new(format!("{} cannot be read: {error}", name_entry(path)))
+    UploadBlocker::new(format!("{} cannot be read: {error}", describe_entry_path(path)))
 }

@@ -17,7 +17,8 @@ use super::{
 use crate::{
     ids::ServiceId,
     model::{
-        ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec, find_preview_label, name_host_prefix,
+        ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec, find_preview_label,
+        format_host_prefix,
     },
     state::{State, list_declaring_services, read_declarations, route_labels::list_routers},
 };
@@ -197,7 +198,7 @@ pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String>
     let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
     let routers: Vec<Router> =
         services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
-    let prefix = name_host_prefix(label);
+    let prefix = format_host_prefix(label);
     let add_prefix = |host: &str| match host.strip_prefix("*.") {
         Some(domain) => format!("*.{prefix}{domain}"),
         None => format!("{prefix}{host}"),

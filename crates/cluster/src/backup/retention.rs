@@ -34,7 +34,7 @@ pub fn find_expired<'a>(
     for (rule, count) in &policy.keep {
         let mut periods = BTreeSet::new();
         // `insert` returns true only for the first backup of each period, which is the newest.
-        let newest_of_periods = backups.iter().filter(|backup| periods.insert(name_period(rule, backup)));
+        let newest_of_periods = backups.iter().filter(|backup| periods.insert(format_period(rule, backup)));
         kept.extend(newest_of_periods.take(*count as usize).map(|backup| &backup.id));
     }
     let is_recent_manual = |backup: &StoredBackup| backup.by_hand && now.duration_since(backup.at) < MIN_AGE;
@@ -47,7 +47,7 @@ pub fn find_expired<'a>(
 
 /// Returns the name of the period of `rule` in which a backup was made, such as `2024 05` for `monthly`. For
 /// the rule `last`, each backup is a period of its own.
-fn name_period(rule: &str, backup: &StoredBackup) -> String {
+fn format_period(rule: &str, backup: &StoredBackup) -> String {
     let format = match rule {
         "hourly" => "%F %H",
         "daily" => "%F",

@@ -126,7 +126,7 @@ pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, addres
 }
 
 pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
-    let audit = move |state: &State| AuditEntry::new("controller.remove", name_controller(state, id));
+    let audit = move |state: &State| AuditEntry::new("controller.remove", format_controller_name(state, id));
     Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
         let controller = find_controller(state, id)?;
         // Older controllers lack this check. All replicas must derive the same events, so it applies only
@@ -141,7 +141,7 @@ pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
 pub(crate) fn set_controller_votes(id: ControllerId, votes: bool) -> Handler<'static> {
     let audit = move |state: &State| {
         let action = if votes { "controller.promote" } else { "controller.demote" };
-        AuditEntry::new(action, name_controller(state, id))
+        AuditEntry::new(action, format_controller_name(state, id))
     };
     Rules::for_admins(Level::SECOND, audit).with_effects(move |state| {
         let existing = find_controller(state, id)?;
@@ -207,6 +207,6 @@ fn check_other_voter(state: &State, controller: &Controller) -> Result<(), Rejec
     Ok(())
 }
 
-fn name_controller(state: &State, id: ControllerId) -> String {
+fn format_controller_name(state: &State, id: ControllerId) -> String {
     state.controller(id).map_or_else(|| id.to_string(), |known| known.name.clone())
 }

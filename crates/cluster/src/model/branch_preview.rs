@@ -14,6 +14,6 @@ pub fn find_preview_label<'a>(source: &str, stack: &'a str) -> Option<&'a str> {
 
 /// Returns the text that a preview puts before the host names of the main stack. If the prefix were only the
 /// label, a branch named `api` would get the requests for api.example.org.
-pub(crate) fn name_host_prefix(label: &str) -> String {
+pub(crate) fn format_host_prefix(label: &str) -> String {
     format!("preview-{label}.")
 }

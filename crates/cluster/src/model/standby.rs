@@ -173,6 +173,6 @@ pub enum StandbyStep {
 
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.
 #[must_use]
-pub fn name_kept_snapshot(epoch: u64) -> String {
+pub fn format_kept_snapshot_name(epoch: u64) -> String {
     format!("before-failover-{epoch}")
 }

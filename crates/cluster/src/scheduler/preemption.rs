@@ -311,7 +311,7 @@ pub(super) fn add_to_reason(group: &Group<'_>, blocked: &[&Task], reason: Arc<st
         return reason;
     }
     match blocked.iter().take(MAX_PLACEMENTS).find_map(|task| state.find_preemptor(task)) {
-        Some(by) => format!("{reason}; displaced by {}", state.name_preemptor(by)).into(),
+        Some(by) => format!("{reason}; displaced by {}", state.describe_preemptor(by)).into(),
         None if state.find_priority(group.service) > 0 => {
             format!("{reason}; displacing other tasks would not help").into()
         }

@@ -16,7 +16,7 @@ use crate::{
     error::Obstacle,
     model::{
         MAX_PRIORITY, Mount, MountKind, NetworkSpec, PREVIEW_MARK, Reservation, RestartCondition,
-        ServiceSpec, StackSpec, find_preview_label, name_host_prefix,
+        ServiceSpec, StackSpec, find_preview_label, format_host_prefix,
     },
     state::{State, route_labels::list_routers},
 };
@@ -48,7 +48,7 @@ pub(super) struct PreviewNames {
 
 /// Returns the possible names of a branch's stack. A preview finds its earlier volumes by its name, so the
 /// names must stay the same in later versions.
-pub(super) fn name_preview(source: &str, branch: &str) -> PreviewNames {
+pub(super) fn compute_preview_names(source: &str, branch: &str) -> PreviewNames {
     // The *label* is the part of the name that stands for the branch: `fix/Login` becomes `fix-login`.
     let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let label = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
@@ -117,7 +117,7 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
         if template.restart.condition == RestartCondition::None {
             template.resources.reservations = Reservation::default();
         }
-        prefix_route_hosts(name, service, &name_host_prefix(label))?;
+        prefix_route_hosts(name, service, &format_host_prefix(label))?;
     }
     Ok(())
 }

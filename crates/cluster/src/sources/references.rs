@@ -4,7 +4,7 @@
 //! The main stack follows one branch, or the highest tag in a range. Each other branch that matches the
 //! source's pattern gets a *preview* stack, up to a limit.
 
-use super::{previews::name_preview, settings::is_reference};
+use super::{previews::compute_preview_names, settings::is_reference};
 use crate::{
     access::Action,
     command::{PollResult, SourceChange},
@@ -118,7 +118,7 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
             && matches_pattern(pattern, branch)
             && main.reference.strip_prefix(BRANCHES) != Some(*branch)
     };
-    let branches = name_stacks(source, listing.list_names(BRANCHES).filter(is_preview).collect());
+    let branches = choose_stack_names(source, listing.list_names(BRANCHES).filter(is_preview).collect());
     let mut stacks = BTreeMap::from([(source.name.to_string(), main)]);
     let mut skipped_branches = Vec::new();
     for (stack, branch) in branches {
@@ -154,7 +154,7 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
 /// Returns the name of each branch's stack, with the branch. The order decides which branches stay within the
 /// limit of previews: first those that have a preview, then new ones, and last new ones whose preferred name
 /// is taken. So a new branch takes neither the place nor the name of an existing preview.
-fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
+fn choose_stack_names<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
     let previews = source.stacks.iter().filter(|(name, _)| **name != source.name);
     let stack_by_branch: BTreeMap<&str, &str> = previews
         .filter_map(|(name, stack)| {
@@ -168,7 +168,7 @@ fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a 
     let mut taken: BTreeSet<String> = named.iter().map(|(stack, _)| stack.clone()).collect();
     let mut similar = Vec::new();
     for branch in branches.into_iter().filter(|branch| !stack_by_branch.contains_key(branch)) {
-        let names = name_preview(&source.name, branch);
+        let names = compute_preview_names(&source.name, branch);
         if taken.insert(names.preferred.clone()) {
             named.push((names.preferred, branch));
         } else {

@@ -178,7 +178,7 @@ impl Remote {
 
     /// Returns the name of the server in `known_hosts`.
     #[must_use]
-    pub fn name_known_host(&self) -> String {
+    pub fn format_known_host(&self) -> String {
         let Remote { host, port, .. } = self;
         if *port == Scheme::Ssh.default_port() { host.clone() } else { format!("[{host}]:{port}") }
     }

@@ -94,22 +94,22 @@ impl Domain for Nodes {
     }
 
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
-        let name_of = |id| state.node(id).map_or_else(String::new, |node| node.name.clone());
+        let find_node_name = |id| state.node(id).map_or_else(String::new, |node| node.name.clone());
         Some(match event {
             Event::NodeRegistered { node } => {
                 Content::new("node", &node.name, "joined", &node.description.address)
             }
-            Event::NodeRemoved { node: id } => Content::new("node", name_of(*id), "removed", ""),
+            Event::NodeRemoved { node: id } => Content::new("node", find_node_name(*id), "removed", ""),
             Event::NodeRenamed { node: id, name } => {
-                Content::new("node", name, "renamed", &format!("was {}", name_of(*id)))
+                Content::new("node", name, "renamed", &format!("was {}", find_node_name(*id)))
             }
             Event::NodeStateChanged { node: id, state: node_state, message } => {
-                Content::new("node", name_of(*id), &node_state.to_string(), message)
+                Content::new("node", find_node_name(*id), &node_state.to_string(), message)
             }
             Event::AvailabilityChanged { node: id, availability } => {
-                Content::new("node", name_of(*id), &availability.to_string(), "")
+                Content::new("node", find_node_name(*id), &availability.to_string(), "")
             }
-            Event::NodeLabelled { node: id, .. } => Content::new("node", name_of(*id), "labelled", ""),
+            Event::NodeLabelled { node: id, .. } => Content::new("node", find_node_name(*id), "labelled", ""),
             // `trouble` is the agent's reason why its node can take no new tasks. All controllers must write
             // the same history, and those of feature levels below 5 do not record this.
             Event::NodeDescribed { node: id, description } if state.level() >= Level::FIFTH => {
@@ -122,7 +122,7 @@ impl Domain for Nodes {
                     _ if description.shutting_down => "shutting down",
                     _ => "troubled",
                 };
-                Content::new("node", name_of(*id), action, &description.trouble)
+                Content::new("node", find_node_name(*id), action, &description.trouble)
             }
             _ => return None,
         })

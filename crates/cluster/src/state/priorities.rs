@@ -96,7 +96,7 @@ impl State {
     }
 
     /// Returns the name of a service that has preempted a task, for users.
-    pub(crate) fn name_preemptor(&self, id: ServiceId) -> String {
+    pub(crate) fn describe_preemptor(&self, id: ServiceId) -> String {
         self.service(id).map_or_else(|| "a removed service".to_owned(), |service| service.name.to_string())
     }
 

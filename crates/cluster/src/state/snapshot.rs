@@ -109,7 +109,7 @@ impl SnapshotItem {
     /// contains. Returns `None` for data that they would not miss, because every cluster has it, and for
     /// parts of other items.
     #[must_use]
-    pub fn name_user_data(&self) -> Option<&'static str> {
+    pub fn describe_user_data(&self) -> Option<&'static str> {
         Some(match self {
             SnapshotItem::Node(_) => "nodes",
             SnapshotItem::Stack(_) => "stacks",

@@ -173,7 +173,7 @@ impl State {
             StopReason::VolumeHeld => "its volume was copied or restored".to_owned(),
             StopReason::NamespacesLost => "the task whose namespaces it used has stopped".to_owned(),
             StopReason::Preempted(by) => {
-                format!("displaced by {}, which has a higher priority", self.name_preemptor(by))
+                format!("displaced by {}, which has a higher priority", self.describe_preemptor(by))
             }
             StopReason::Rebalanced => format!("a rebalancing has moved it away from node {}", node()),
             StopReason::Surplus => "another task has its slot".to_owned(),

@@ -12,7 +12,9 @@ use std::{
 use wharf_cluster::{
     access::Rights,
     command::{Command, DirectoryReport},
-    directories::{PathUse, arrange, find_inner_path, list_companions, name_volume, select_copied_volumes},
+    directories::{
+        PathUse, arrange, find_inner_path, format_volume_name, list_companions, select_copied_volumes,
+    },
     handlers::check_command,
     ids::NodeId,
     level::Level,
@@ -265,10 +267,10 @@ fn directories_need_no_permit_but_level_7_and_an_upgraded_agent() {
 
 #[test]
 fn different_paths_have_different_volumes_whose_names_stay() {
-    assert_eq!(name_volume("shop", "./data/db"), "shop_dir.data--db");
-    assert_eq!(name_volume("shop", "."), "shop_project.dir");
+    assert_eq!(format_volume_name("shop", "./data/db"), "shop_dir.data--db");
+    assert_eq!(format_volume_name("shop", "."), "shop_project.dir");
     let paths = [".", "..", "./a/b", "./a--b", "./a-/b", "./a/-b", "./a b", "./ab", "../ab", "./ä", "./ö"];
-    assert_eq!(BTreeSet::from_iter(paths.map(|path| name_volume("shop", path))).len(), paths.len());
+    assert_eq!(BTreeSet::from_iter(paths.map(|path| format_volume_name("shop", path))).len(), paths.len());
 }
 
 fn create_path_writer(source: &str) -> ServiceSpec {

@@ -17,7 +17,7 @@ use wharf_sops::DataKey;
 
 use super::{cluster, compose, files::stored_secrets};
 use crate::{
-    encrypted::{MAX_BYTES, MarkNames, name_variable},
+    encrypted::{MAX_BYTES, MarkNames, extract_variable_name},
     parse::MAX_VARIABLE_SIZE,
 };
 
@@ -47,7 +47,7 @@ fn rename_marks(
             if !project.encrypted.has_mark(old) {
                 return None;
             }
-            let new = renamed.entry(old.to_owned()).or_insert_with(|| names.add(name_variable(old)));
+            let new = renamed.entry(old.to_owned()).or_insert_with(|| names.add(extract_variable_name(old)));
             Some(format_mark(new))
         });
     }
@@ -56,7 +56,7 @@ fn rename_marks(
 
 /// Returns the name of the secret with a service's encrypted variables. If that would be too long, a hash
 /// replaces the service's name.
-fn name_secret(project: &compose::Project, service: &str) -> String {
+fn format_secret_name(project: &compose::Project, service: &str) -> String {
     let name = format!("{}_{service}.variables", project.name);
     if name.len() <= MAX_NAME_LENGTH {
         return name;
@@ -78,7 +78,7 @@ pub(super) fn add_secret(
     if rename_marks(project, &mut container.environment).is_empty() {
         return Ok(());
     }
-    let source = name_secret(project, service);
+    let source = format_secret_name(project, service);
     ensure!(
         project.secrets.values().all(|secret| secret.name != source),
         "its encrypted variables need the secret {source}; choose another name for yours"
@@ -150,7 +150,9 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
         let service_values: BTreeMap<String, String> =
             renamed.filter_map(|(old, new)| Some((new, values.get(&old)?.clone()))).collect();
         if !service_values.is_empty() {
-            decrypted.secrets.insert(name_secret(project, name), encode_marked_values(&service_values));
+            decrypted
+                .secrets
+                .insert(format_secret_name(project, name), encode_marked_values(&service_values));
         }
     }
     Ok(decrypted)

@@ -27,23 +27,23 @@ fn is_only_for_builds(project: &compose::Project, key: &str) -> bool {
 }
 
 /// Returns the settings for backups with the full names of their secrets, instead of the keys in the project.
-pub(super) fn name_backup_secrets(
+pub(super) fn qualify_backup_secrets(
     project: &compose::Project,
     policy: &cluster::BackupPolicy,
 ) -> cluster::BackupPolicy {
     let mut policy = policy.clone();
-    name_secrets(project, &mut policy.secrets);
+    qualify_secret_names(project, &mut policy.secrets);
     policy
 }
 
 /// Returns the settings for a CSI driver with the full names of their secrets.
-pub(super) fn name_csi_secrets(project: &compose::Project, spec: &cluster::CsiSpec) -> cluster::CsiSpec {
+pub(super) fn qualify_csi_secrets(project: &compose::Project, spec: &cluster::CsiSpec) -> cluster::CsiSpec {
     let mut spec = spec.clone();
-    name_secrets(project, &mut spec.secrets);
+    qualify_secret_names(project, &mut spec.secrets);
     spec
 }
 
-fn name_secrets(project: &compose::Project, secrets: &mut BTreeMap<String, String>) {
+fn qualify_secret_names(project: &compose::Project, secrets: &mut BTreeMap<String, String>) {
     for key in secrets.values_mut() {
         // The parser has checked that the secret is declared.
         if let Some(secret) = project.secrets.get(key.as_str()) {

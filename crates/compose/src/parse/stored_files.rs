@@ -99,7 +99,7 @@ fn parse_file(
         Some(name) => name,
         None if external.is_external => key.to_owned(),
         None => {
-            let name = name_in_project(project, key);
+            let name = format_default_name(project, key);
             // The key is valid. If the project's name is valid too, the combination can only be too long.
             if is_valid_name(project) && !is_valid_name(&name) {
                 let message = format!("the name {name:?} is longer than 63 characters");
@@ -117,7 +117,7 @@ fn parse_file(
 /// In a preview (a temporary copy of a stack, recognised by `PREVIEW_MARK` in its name), a name that is too
 /// long is shortened to a prefix of the key and a hash. Wharf has chosen the preview's name, so the user
 /// could not avoid the error.
-fn name_in_project(project: &str, key: &str) -> String {
+fn format_default_name(project: &str, key: &str) -> String {
     let name = format!("{project}_{key}");
     if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
         return name;

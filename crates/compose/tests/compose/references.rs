@@ -241,7 +241,7 @@ fn format_section(Mapping { shape, paths }: &Mapping) -> String {
     .concat()
 }
 
-fn name_definition(mapping: &Mapping) -> String {
+fn format_definition_name(mapping: &Mapping) -> String {
     mapping.paths[0].replace(".NAME", "").replace("[]", "")
 }
 
@@ -250,7 +250,7 @@ fn name_definition(mapping: &Mapping) -> String {
 fn describe_mapping(mapping: &Mapping, all: &[Mapping]) -> Value {
     let refer = |shape: &Shape| {
         let inner = all.iter().find(|inner| ptr::eq(inner.shape, shape)).unwrap();
-        json!({ "$ref": format!("#/definitions/{}", name_definition(inner)) })
+        json!({ "$ref": format!("#/definitions/{}", format_definition_name(inner)) })
     };
     let mut properties = Map::new();
     for key in mapping.shape.keys {
@@ -299,7 +299,7 @@ fn the_manual_lists_the_keys() {
 #[test]
 fn the_json_schema_has_the_keys() {
     let mappings = list_mappings();
-    let define = |mapping| (name_definition(mapping), describe_mapping(mapping, &mappings));
+    let define = |mapping| (format_definition_name(mapping), describe_mapping(mapping, &mappings));
     let mut schema = describe_mapping(&mappings[0], &mappings);
     schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
     schema["title"] = "Compose file for Wharf".into();

@@ -29,7 +29,7 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
     for root in roots.iter().take(MAX_PROBLEMS) {
         let (problem, _) = root;
         // A group is never empty, and all its problems have the same group name.
-        match groups.iter_mut().find(|group| name_group(group[0].0) == name_group(problem)) {
+        match groups.iter_mut().find(|group| format_group_key(group[0].0) == format_group_key(problem)) {
             Some(group) => group.push(root),
             None => groups.push(vec![root]),
         }
@@ -55,7 +55,7 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
     }
 }
 
-fn name_group(problem: &Problem) -> String {
+fn format_group_key(problem: &Problem) -> String {
     format!("{} {}", problem.kind, problem.severity)
 }
 
@@ -80,7 +80,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
     let first = group[0].0;
     let is_common = |remedy| group.iter().all(|(problem, _)| problem.remedies.contains(remedy));
     html! {
-        article class={ "card problem " (find_tone(first).name()) } data-key=(name_group(first)) {
+        article class={ "card problem " (find_tone(first).name()) } data-key=(format_group_key(first)) {
             h2 { (group.len()) " " (describe_group(first)) }
             @for (problem, consequences) in group {
                 div .member data-key=(problem.id) {

@@ -153,9 +153,9 @@ pub(crate) fn add_image_settings(config: &mut Config, image: Config) {
 
 /// Appends the variables (`NAME=VALUE`) of the image that the request does not set.
 fn add_image_environment(env: &mut Vec<String>, image_env: Vec<String>) {
-    let name_of = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-    let requested_names: Vec<String> = env.iter().map(|variable| name_of(variable)).collect();
-    env.extend(image_env.into_iter().filter(|variable| !requested_names.contains(&name_of(variable))));
+    let extract_name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
+    let requested_names: Vec<String> = env.iter().map(|variable| extract_name(variable)).collect();
+    env.extend(image_env.into_iter().filter(|variable| !requested_names.contains(&extract_name(variable))));
 }
 
 /// Takes the entrypoint and command from the image as Docker does. This depends on the request's entrypoint:

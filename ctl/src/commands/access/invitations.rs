@@ -111,7 +111,7 @@ async fn write_context(client: &Client, name: &str, code: OneTimeCode, file: &Pa
     let logged_in =
         LoginClient { cluster, timeout: client.timeout }.authenticate(Proof::Code(code.to_string())).await?;
     let context = ClientContext::new(
-        super::login::name_context(name),
+        super::login::format_context_name(name),
         code.0.cluster.addresses,
         &logged_in.credentials,
     );

@@ -224,7 +224,7 @@ fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Re
 
 /// Returns the account's name, with a number if another context has it.
 fn choose_name(contexts: &Contexts, logged_in: &LoggedIn) -> Result<String> {
-    let base = name_context(&logged_in.account);
+    let base = format_context_name(&logged_in.account);
     let mut name = base.clone();
     let mut number = 1;
     while !can_save(contexts, &name, Some(logged_in))? {
@@ -235,7 +235,7 @@ fn choose_name(contexts: &Contexts, logged_in: &LoggedIn) -> Result<String> {
 }
 
 /// Returns the name of the context for an account.
-pub(super) fn name_context(account: &str) -> String {
+pub(super) fn format_context_name(account: &str) -> String {
     account
         .chars()
         .take(MAX_NAME_LENGTH)

@@ -146,12 +146,12 @@ impl Station<'_> {
         self.node.description.as_ref().map_or("", |machine| &machine.address)
     }
 
-    fn name_service(&self) -> String {
-        name_server(self.node)
+    fn format_service_name(&self) -> String {
+        format_server_name(self.node)
     }
 
-    fn name_route(&self) -> String {
-        name_route(self.node, self.stack)
+    fn format_route_host(&self) -> String {
+        format_route_host(self.node, self.stack)
     }
 }
 
@@ -243,8 +243,8 @@ impl Probe<'_> {
                 ))
             }
         };
-        let server = find_task(&name_server(node))?;
-        let observer = find_task(&name_observer(node))?;
+        let server = find_task(&format_server_name(node))?;
+        let observer = find_task(&format_observer_name(node))?;
         let service = services.iter().find(|service| service.name == server.service);
         let container =
             service.and_then(|service| service.spec.as_ref()?.template.as_ref()?.container.as_ref());
@@ -316,10 +316,11 @@ impl Probe<'_> {
             let mut server = create_service(node, &format!("busybox httpd -p {SERVER_PORT} -h /www"));
             server["ports"] = json!([SERVER_PORT.to_string()]);
             // The route is plain HTTP, so that the cluster orders no certificate for it.
-            server["x-wharf-route"] = json!(format!("http://{}:{SERVER_PORT}", name_route(node, self.stack)));
+            server["x-wharf-route"] =
+                json!(format!("http://{}:{SERVER_PORT}", format_route_host(node, self.stack)));
             let mut observer = create_service(node, "true");
             observer["network_mode"] = json!("host");
-            services.extend([(name_server(node), server), (name_observer(node), observer)]);
+            services.extend([(format_server_name(node), server), (format_observer_name(node), observer)]);
         }
         json!({"services": services}).to_string()
     }
@@ -406,16 +407,16 @@ fn accepts_plain_http(proxy: &ProxyDescription, node: &Node) -> bool {
     has_label && !is_rootless && read("proxy-protocol").is_empty()
 }
 
-fn name_server(node: &Node) -> String {
+fn format_server_name(node: &Node) -> String {
     format!("on-{}", node.id)
 }
 
-fn name_observer(node: &Node) -> String {
+fn format_observer_name(node: &Node) -> String {
     format!("{OBSERVER_PREFIX}{}", node.id)
 }
 
-fn name_route(node: &Node, stack: &str) -> String {
-    format!("{}.{stack}.internal", name_server(node))
+fn format_route_host(node: &Node, stack: &str) -> String {
+    format!("{}.{stack}.internal", format_server_name(node))
 }
 
 /// Returns whether a task runs. A server must also have its address.

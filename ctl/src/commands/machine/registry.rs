@@ -56,12 +56,13 @@ impl RegistryMachine {
     }
 
     /// Returns `HOST:PORT` of the registry.
-    pub(crate) fn name_registry(&self) -> String {
+    pub(crate) fn format_registry_address(&self) -> String {
         format!("{}:{}", self.host.address, REGISTRY_PORT.number)
     }
 
     pub(crate) fn describe_plan(&self) -> Vec<String> {
-        let start = format!("{}: start a registry at {}", self.machine.shell.name, self.name_registry());
+        let start =
+            format!("{}: start a registry at {}", self.machine.shell.name, self.format_registry_address());
         [start].into_iter().chain(self.find_gaps().describe_plan()).collect()
     }
 

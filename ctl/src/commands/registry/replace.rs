@@ -39,7 +39,7 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
         None => None,
     };
     let new = match &machine {
-        Some(machine) => machine.name_registry(),
+        Some(machine) => machine.format_registry_address(),
         None => parse_host(args.with.as_deref().unwrap_or_default())?,
     };
     if lost == DOCKER_HUB || new == DOCKER_HUB {

@@ -47,7 +47,7 @@ pub(crate) async fn resolve_image_names(
     let mut built = BTreeSet::new();
     for Image { service, container } in list_images(spec) {
         if project.services.get(service).is_some_and(|service| service.build.is_some()) {
-            built.extend(registries.name_in_context(client, &container.image));
+            built.extend(registries.qualify_with_context_registry(client, &container.image));
             container.image = registries.resolve_target(client, &container.image)?.to_string();
         }
     }

@@ -27,7 +27,8 @@ const MAX_NAMED_VOLUMES: usize = 5;
 pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) -> Result<()> {
     let targets = resolve_targets(client, &args.names).await?;
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
-    let names_of_kind = |kind| targets.iter().filter_map(|target| target.name_of(kind)).collect::<Vec<_>>();
+    let names_of_kind =
+        |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
     for name in names_of_kind(Kind::Node) {
         node::report_volumes(client, name).await?;
     }
@@ -42,7 +43,7 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     // them are external.
     let mut volumes_by_target = Vec::new();
     for target in &targets {
-        volumes_by_target.push(match target.name_of(Kind::Stack) {
+        volumes_by_target.push(match target.find_name_if_kind(Kind::Stack) {
             Some(name) => list_own_volumes(client, name).await?,
             None => Vec::new(),
         });
@@ -135,7 +136,7 @@ fn stacks_with_several_targets(targets: &[RemovalTarget]) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     let stacks = targets
         .iter()
-        .filter_map(|target| Some(target.name_of(Kind::Service)?.split_once('/')?.0.to_owned()));
+        .filter_map(|target| Some(target.find_name_if_kind(Kind::Service)?.split_once('/')?.0.to_owned()));
     // `insert` returns false from the second service of a stack on.
     stacks.filter(|stack| !seen.insert(stack.clone())).collect()
 }
@@ -145,7 +146,7 @@ fn stacks_with_several_targets(targets: &[RemovalTarget]) -> BTreeSet<String> {
 fn sort_dependents_first(mut targets: Vec<RemovalTarget>, services: &[Service]) -> Vec<RemovalTarget> {
     let depends_on = |dependent: &RemovalTarget, dependency: &RemovalTarget| {
         let (Some(dependent), Some(dependency)) =
-            (dependent.name_of(Kind::Service), dependency.name_of(Kind::Service))
+            (dependent.find_name_if_kind(Kind::Service), dependency.find_name_if_kind(Kind::Service))
         else {
             return false;
         };
@@ -188,7 +189,7 @@ impl RemovalTarget {
     }
 
     /// Returns the name if the object has this kind.
-    fn name_of(&self, kind: Kind) -> Option<&str> {
+    fn find_name_if_kind(&self, kind: Kind) -> Option<&str> {
         (self.description.kind == kind).then_some(&self.name)
     }
 
@@ -203,11 +204,11 @@ impl RemovalTarget {
 
     /// Returns the services whose removal to wait for. Returns `None` for an object that is removed at once.
     fn removal_scope(&self) -> Option<Scope> {
-        if let Some(stack) = self.name_of(Kind::Stack) {
+        if let Some(stack) = self.find_name_if_kind(Kind::Stack) {
             return Some(Scope::Stack { name: stack.to_owned(), services: Vec::new() });
         }
         // Select by stack, because a request for a service that is already removed would fail.
-        let (stack, _) = self.name_of(Kind::Service)?.split_once('/')?;
+        let (stack, _) = self.find_name_if_kind(Kind::Service)?.split_once('/')?;
         Some(Scope::Stack { name: stack.to_owned(), services: vec![self.name.clone()] })
     }
 }

@@ -219,7 +219,7 @@ impl Round<'_> {
                 .filter(|service| is_check_due(state, service, now));
             let Some(service) = due.min_by_key(|service| service.image_history.checked) else { continue };
             let Some(policy) = find_policy(state, &service.spec) else { continue };
-            let newest = project.blueprint.name_image(project.newest);
+            let newest = project.blueprint.format_image_name(project.newest);
             let found = Vec::from_iter(is_new_image(service, &policy, &newest).then_some(newest));
             if !found.is_empty() && !self.work_for("image", &service.name.stack, WORK_TIME) {
                 continue;

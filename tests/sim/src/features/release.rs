@@ -61,7 +61,7 @@ impl Release {
 
     /// Returns the pinned name of the image, with a version as its tag or with `latest`.
     #[must_use]
-    pub fn name_image(self, project: &str, has_versions: bool) -> String {
+    pub fn format_image_name(self, project: &str, has_versions: bool) -> String {
         let number = self.number;
         let tag = format!("1.0.{}", self.number);
         let defect = DEFECTS.iter().position(|defect| *defect == self.defect).unwrap_or(0);

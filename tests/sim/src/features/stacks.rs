@@ -172,9 +172,9 @@ impl Blueprint {
 
     /// Returns the pinned name of a release of the project's image.
     #[must_use]
-    pub fn name_image(&self, release: Release) -> String {
+    pub fn format_image_name(&self, release: Release) -> String {
         let keeps_tag = self.image_policy.as_ref().is_some_and(|policy| policy.follow == ImagePolicy::DIGEST);
-        release.name_image(self.project, !keeps_tag)
+        release.format_image_name(self.project, !keeps_tag)
     }
 
     /// Returns the spec of the main stack or of a preview.

@@ -5,7 +5,7 @@ use super::{
     needs::{is_asleep, is_stopped, list_awaited, list_needs},
     projects::find_project,
     release::Release,
-    visitors::{list_working_tasks, name_route},
+    visitors::{list_working_tasks, make_route_key},
 };
 use crate::checks::Check;
 use std::{collections::BTreeSet, sync::Arc};
@@ -161,7 +161,7 @@ impl Scenario {
             return Some((Check::RequestUnanswered, "answers no request".to_owned()));
         }
         if self.visitors.rates.contains_key(&service.id)
-            && self.visitors.failures.contains_key(&name_route(service))
+            && self.visitors.failures.contains_key(&make_route_key(service))
         {
             return Some((Check::ProblemMissed, "answers with errors".to_owned()));
         }

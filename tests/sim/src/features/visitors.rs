@@ -38,7 +38,7 @@ pub(super) fn has_route(service: &Service) -> bool {
 }
 
 /// Returns the stack and the name of a service's route.
-pub(super) fn name_route(service: &Service) -> (String, String) {
+pub(super) fn make_route_key(service: &Service) -> (String, String) {
     (service.name.stack.to_string(), service.name.service.to_string())
 }
 
@@ -80,14 +80,14 @@ impl Visitors {
             };
             let answering = Vec::from_iter(old.iter().chain(new.iter().filter(|_| share > 0)).map(fails));
             if answering.contains(&false) {
-                self.failures.remove(&name_route(service));
+                self.failures.remove(&make_route_key(service));
             } else if !answering.is_empty() {
                 let outcomes = RouteOutcomes {
                     last_failure: now.0,
                     streak: vec![now.0; FAILURE_STREAK],
                     ..RouteOutcomes::default()
                 };
-                self.failures.insert(name_route(service), outcomes);
+                self.failures.insert(make_route_key(service), outcomes);
             }
             let Some(rollout) = service.rollout.as_ref().filter(|_| service.runs_canary()) else { continue };
             let figures = self.canaries.entry((*id, rollout.started)).or_default();

@@ -63,7 +63,7 @@ struct Scenario {
     results: Results,
 }
 
-fn name_commit(push: u64) -> String {
+fn format_commit_id(push: u64) -> String {
     format!("{push:07}{}", "0".repeat(33))
 }
 
@@ -134,7 +134,7 @@ impl Scenario {
         if let Some((_, seen, listing)) = work.look.take_if(|(end, ..)| *end <= now) {
             changes.extend(plan_poll(&state, &seen, Ok(listing)));
         } else if work.look.is_none() {
-            let commits = BTreeMap::from([(BRANCH.to_owned(), name_commit(self.pushes))]);
+            let commits = BTreeMap::from([(BRANCH.to_owned(), format_commit_id(self.pushes))]);
             let listing = Listing { head: Some(BRANCH.to_owned()), commits };
             work.look = Some((now + self.rng.exponential(SECOND), source.clone(), listing));
         }
@@ -189,7 +189,7 @@ impl Scenario {
     fn is_finished(&self) -> bool {
         let source = self.world.checks.history.latest_state().and_then(|state| state.source(STACK));
         let last = source.and_then(|source| source.stacks.get(STACK)?.deployments.last());
-        last.is_some_and(|last| last.commit.id == name_commit(self.pushes) && last.state.is_final())
+        last.is_some_and(|last| last.commit.id == format_commit_id(self.pushes) && last.state.is_final())
     }
 }
 

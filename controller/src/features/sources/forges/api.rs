@@ -56,7 +56,7 @@ pub(super) struct CommitStatus<'a> {
 }
 
 impl CommitStatus<'_> {
-    fn name_context(&self) -> String {
+    fn format_status_context(&self) -> String {
         format!("wharf/{}", self.stack)
     }
 }
@@ -116,7 +116,9 @@ impl Repository {
             self.locate_gitlab_project(),
             status.commit
         ))?;
-        url.query_pairs_mut().append_pair("name", &status.name_context()).append_pair("per_page", "100");
+        url.query_pairs_mut()
+            .append_pair("name", &status.format_status_context())
+            .append_pair("per_page", "100");
         Ok(Some(url))
     }
 
@@ -153,8 +155,8 @@ impl Repository {
             }
         };
         let (outcome, description) = describe(status.state);
-        let state = name_outcome(*forge, outcome);
-        let context = status.name_context();
+        let state = format_outcome(*forge, outcome);
+        let context = status.format_status_context();
         let mut body = json!({ "state": state, "description": description });
         if matches!(forge, Forge::BitbucketCloud | Forge::BitbucketDataCenter) {
             // A key has at most 40 characters, and a link is required.
@@ -275,7 +277,7 @@ fn describe(state: DeploymentState) -> (Outcome, &'static str) {
     }
 }
 
-fn name_outcome(forge: Forge, outcome: Outcome) -> &'static str {
+fn format_outcome(forge: Forge, outcome: Outcome) -> &'static str {
     let [pending, success, failure, cancelled] = match forge {
         Forge::GitHub => ["pending", "success", "failure", "error"],
         Forge::Gitea => ["pending", "success", "failure", "warning"],

@@ -28,7 +28,7 @@ use crate::{
     level::Level,
     model::{
         DesiredState, Failover, NodeState, Standby, StandbyChange, StandbyOrder, StandbyPhase, StandbyStep,
-        Volume, name_kept_snapshot,
+        Volume, format_kept_snapshot_name,
     },
     state::{Rejection, State, volumes::standby_units::Unit},
 };
@@ -181,7 +181,7 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
             to: to.name.clone(),
             copied,
             loss,
-            snapshot: name_kept_snapshot(order.epoch),
+            snapshot: format_kept_snapshot_name(order.epoch),
         });
         events.extend([
             // The record is cleared first, and set again below. If a volume in a unit left its writer, the

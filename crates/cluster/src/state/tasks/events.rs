@@ -136,7 +136,7 @@ impl Domain for Tasks {
                 Content::new("task", task(*id), "disconnected", network)
             }
             Event::TaskPreempted { id, by } => {
-                Content::new("task", task(*id), "displaced", &format!("by {}", state.name_preemptor(*by)))
+                Content::new("task", task(*id), "displaced", &format!("by {}", state.describe_preemptor(*by)))
             }
             Event::TaskLost { id, lost: false } => {
                 Content::new("task", task(*id), "kept", "its node is back")

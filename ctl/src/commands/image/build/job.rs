@@ -135,7 +135,9 @@ impl Job {
     pub(super) async fn resolve_images(&mut self, client: &Client) -> Result<()> {
         let ParsedDockerfile { graph, .. } = self.parse_dockerfile()?;
         for image in graph.list_images() {
-            let Some(in_user_registry) = self.registries.name_in_context(client, &image) else { continue };
+            let Some(in_user_registry) = self.registries.qualify_with_context_registry(client, &image) else {
+                continue;
+            };
             let exists = self.registries.resolve_image(client, &image).await? == in_user_registry;
             if !exists {
                 continue;

@@ -63,7 +63,7 @@ pub(super) async fn add_standbys(client: &Client, destinations: &[String]) -> Re
             Ok(machine) => {
                 machine.describe_plan().iter().try_for_each(|line| print_line(line))?;
                 machine.start_registry(client, Some(&registry.host)).await?;
-                started.push((shell.name.clone(), machine.name_registry()));
+                started.push((shell.name.clone(), machine.format_registry_address()));
             }
             Err(failure) => eprintln!("warning: no standby of the registry: {}", failure.message),
         }

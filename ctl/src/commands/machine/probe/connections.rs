@@ -64,7 +64,7 @@ impl Station<'_> {
 
     /// Connects to the service of another station by its name, and so through its virtual IP.
     pub(super) async fn test_service(&self, to: &Station<'_>) -> Result<Option<Finding>> {
-        let url = format!("http://{}:{SERVER_PORT}/small", to.name_service());
+        let url = format!("http://{}:{SERVER_PORT}/small", to.format_service_name());
         let text = format!(
             "its containers reach those of {} by their addresses, but not by the name of their service; see there: journalctl \
              -u wharf-agent",
@@ -120,7 +120,7 @@ impl Station<'_> {
     /// Sends a request through this node's proxy to the task of another station.
     pub(super) async fn test_route(&self, to: &Station<'_>, port: u32) -> Result<Option<Finding>> {
         let url = format!("http://127.0.0.1:{port}/small");
-        let header = format!("Host: {}", to.name_route());
+        let header = format!("Host: {}", to.format_route_host());
         let fetch =
             async || run_script(self.client, self.observer, FETCH, &[&url, "--header", &header]).await;
         let reply = retry(fetch, |reply| reply.code == 0).await?;

@@ -70,7 +70,7 @@ fn explain_failed_lookup(log: &str) -> String {
 impl Station<'_> {
     /// Tests that the server resolves the name of its own service.
     pub(super) async fn test_service_name(&self) -> Result<Option<Finding>> {
-        let look_up = async || self.look_up(self.server, &self.name_service()).await;
+        let look_up = async || self.look_up(self.server, &self.format_service_name()).await;
         let answer = retry(look_up, |answer| *answer == Answer::Address).await?;
         if answer == Answer::Address {
             return Ok(None);

@@ -45,7 +45,7 @@ pub(super) fn draw_service(
         return spec;
     }
     if role.has_releases() {
-        container.image = blueprint.name_image(plan.release);
+        container.image = blueprint.format_image_name(plan.release);
         spec.image_policy = blueprint.image_policy.clone().map(Box::new);
     } else {
         container.image = format!("registry.test/{}:1", role.name());
