@@ -19,7 +19,7 @@ impl Cluster {
     /// Runs `wharf` and parses its JSON output. Returns `None` if the command fails.
     pub(crate) fn try_json<T: DeserializeOwned>(&self, args: &[&str]) -> Option<T> {
         let output = self.run(args);
-        serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success())
+        if output.status.success() { serde_json::from_slice(&output.stdout).ok() } else { None }
     }
 
     /// Runs `wharf`, which must succeed, and parses its JSON output.

@@ -78,13 +78,30 @@ impl RandomUpdates {
         }
     }
 
+    /// Returns the ids of random networks. Each network is left out in one of `rarity` cases.
+    fn choose_networks(&mut self, rarity: u8) -> Vec<u32> {
+        let mut networks = Vec::new();
+        for vni in VNIS {
+            if self.0.u8(..rarity) > 0 {
+                networks.push(vni);
+            }
+        }
+        networks
+    }
+
     fn create_peer(&mut self, vni: u32) -> NetworkPeer {
         let NodeId(node) = self.choose_peer();
-        let further = [format!("172.31.0.{node}"), format!("fd00::{node}")];
+        let address = format!("192.168.{}.{node}", self.0.u8(7..9));
+        let mut addresses = Vec::new();
+        for further in [format!("172.31.0.{node}"), format!("fd00::{node}")] {
+            if self.0.bool() {
+                addresses.push(further);
+            }
+        }
         NetworkPeer {
             node: NodeId(node).to_string(),
-            address: format!("192.168.{}.{node}", self.0.u8(7..9)),
-            addresses: further.into_iter().filter(|_| self.0.bool()).collect(),
+            address,
+            addresses,
             subnet: format!("10.{vni}.{node}.0/24"),
             fixed_addresses: (self.0.u8(..5) == 0)
                 .then(|| format!("10.{vni}.99.{node}"))
@@ -97,7 +114,7 @@ impl RandomUpdates {
     fn create_service(&mut self) -> ServiceEndpoint {
         let id = self.choose_service();
         let last_octet = self.0.u8(2..7);
-        let networks = VNIS.into_iter().filter(|_| self.0.u8(..4) > 0).map(|vni| ServiceNetwork {
+        let networks = self.choose_networks(4).into_iter().map(|vni| ServiceNetwork {
             vni,
             address: format!("10.{vni}.0.{last_octet}"),
             aliases: vec![format!("alias{last_octet}")],
@@ -126,7 +143,7 @@ impl RandomUpdates {
     fn create_task(&mut self) -> TaskEndpoint {
         let node = self.0.u64(1..6);
         let last_octet = self.0.u8(2..12);
-        let networks = VNIS.into_iter().filter(|_| self.0.u8(..6) > 0);
+        let networks = self.choose_networks(6).into_iter();
         TaskEndpoint {
             addresses: networks.map(|vni| (vni, format!("10.{vni}.{node}.{last_octet}"))).collect(),
             id: self.choose_task(),

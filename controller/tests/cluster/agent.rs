@@ -279,7 +279,9 @@ async fn send(sender: &mpsc::Sender<AgentMessage>, message: Outgoing) -> Result<
 /// Returns the messages that a test has asked for.
 fn take_scripted_messages(state: &mut AgentState) -> Vec<Outgoing> {
     let mut messages = Vec::new();
-    if let Some(milli_requests) = state.milli_requests.filter(|_| !state.counted.is_empty()) {
+    if let Some(milli_requests) = state.milli_requests
+        && !state.counted.is_empty()
+    {
         let count =
             |service: &u64| ServiceTraffic { service: *service, milli_requests, ..ServiceTraffic::default() };
         let services = state.counted.iter().map(count).collect();

@@ -197,12 +197,14 @@ async fn serve_log(listener: TcpListener, received: Received) {
         let mut body = vec![0; length.unwrap_or(0)];
         let is_complete =
             stream.read_exact(&mut body).await.is_ok() && head.contains("authorization: Bearer key\r\n");
-        let accepted = received
-            .lock()
-            .as_mut()
-            .filter(|_| is_complete)
-            .map(|lines| lines.push_str(std::str::from_utf8(&body).unwrap()));
-        let status = if accepted.is_some() { "204 No Content" } else { "503 Unavailable" };
+        let status = if let Some(lines) = received.lock().as_mut()
+            && is_complete
+        {
+            lines.push_str(std::str::from_utf8(&body).unwrap());
+            "204 No Content"
+        } else {
+            "503 Unavailable"
+        };
         // A controller that was killed does not read the response.
         let _ = stream.write_all(format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n").as_bytes()).await;
     }

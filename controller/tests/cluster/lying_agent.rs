@@ -47,9 +47,11 @@ impl Registry {
                 let mut stream = BufReader::new(stream);
                 let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|length| length > "\r\n".len()) {}
-                let start = match served.lock().as_ref().filter(|_| !head.contains("/tags/list")) {
-                    Some(digest) => format!("200 OK\r\nDocker-Content-Digest: {digest}"),
-                    None => "503 Service Unavailable".to_owned(),
+                let start = match served.lock().as_ref() {
+                    Some(digest) if !head.contains("/tags/list") => {
+                        format!("200 OK\r\nDocker-Content-Digest: {digest}")
+                    }
+                    _ => "503 Service Unavailable".to_owned(),
                 };
                 let response = format!("HTTP/1.1 {start}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
                 // The leader may have given up.
@@ -83,7 +85,8 @@ impl Registry {
         apply(client, spec).await.unwrap();
         wait_for("an update of the image", || async {
             let current = wharf_proto::display::service_image(&find_service(client, stack).await);
-            Some(current.split_once('@')?.1.to_owned()).filter(|_| current != image)
+            let (_, digest) = current.split_once('@')?;
+            if current == image { None } else { Some(digest.to_owned()) }
         })
         .await
     }

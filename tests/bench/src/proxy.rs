@@ -53,12 +53,14 @@ pub fn measure(args: &ProxyArgs, report: &mut Report) -> anyhow::Result<()> {
     // Memory comes first, and each kind of connection gets new processes, because programs keep what they
     // once needed.
     let kinds = [(false, "MiB with 3,000 idle connections"), (true, "MiB with 3,000 idle TLS connections")];
-    for (is_tls, what) in kinds.into_iter().filter(|_| !args.no_memory) {
-        let candidates = peers.restart(&cluster)?;
-        let sizes = candidates
-            .iter()
-            .map(|candidate| Ok((candidate.name, vec![measure_memory(&cluster, candidate, is_tls)?])));
-        print_row(report, what, sizes.collect::<anyhow::Result<_>>()?);
+    if !args.no_memory {
+        for (is_tls, what) in kinds {
+            let candidates = peers.restart(&cluster)?;
+            let sizes = candidates
+                .iter()
+                .map(|candidate| Ok((candidate.name, vec![measure_memory(&cluster, candidate, is_tls)?])));
+            print_row(report, what, sizes.collect::<anyhow::Result<_>>()?);
+        }
     }
     let candidates = peers.restart(&cluster)?;
     let mut compare = |what: &str, run: &dyn Fn(&Candidate) -> anyhow::Result<Measurement>| {

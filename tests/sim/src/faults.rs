@@ -109,7 +109,12 @@ impl Faults {
     pub fn choose(rng: &mut Rng) -> Self {
         // Each kind occurs in this run with this probability.
         let probability = rng.choose(&[0.2, 0.5, 0.9]).copied().unwrap_or(0.5);
-        let kinds = FAULT_KINDS.into_iter().filter(|_| rng.chance(probability)).collect();
+        let mut kinds = Vec::new();
+        for kind in FAULT_KINDS {
+            if rng.chance(probability) {
+                kinds.push(kind);
+            }
+        }
         // Values that are listed twice are twice as likely.
         let quality = NetworkQuality {
             delay: rng.choose(&[300, 1_000, 10_000]).copied().unwrap_or(1_000),

@@ -358,8 +358,11 @@ impl Scenario {
             let progress = Vec::from_iter(state.services().map(|service| {
                 let rollout = service.rollout.as_ref().map(|rollout| (rollout.state, rollout.since));
                 let is_steady = service.spec.has_runs() || (needs::can_sleep(service) && !has_route(service));
-                let tasks = state.tasks_of(service.id).filter(|_| !is_steady);
-                let newest = tasks.map(|task| (task.id, task.status.state)).max();
+                let newest = if is_steady {
+                    None
+                } else {
+                    state.tasks_of(service.id).map(|task| (task.id, task.status.state)).max()
+                };
                 (service.template_version, rollout, newest)
             }));
             if progress != latest || !self.platform.has_answered() {

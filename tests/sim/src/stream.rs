@@ -206,7 +206,9 @@ impl World {
         let incarnation = stream.controller_incarnation;
         let node_incarnation = stream.node_incarnation;
         // A controller that has received no frame does not know the stream.
-        if let Some(incarnation) = incarnation.filter(|_| stream.controller_open) {
+        if let Some(incarnation) = incarnation
+            && stream.controller_open
+        {
             let time = self.now + self.rng.exponential(500 * MILLI);
             let event = ControllerEvent::StreamEnded(number);
             self.queue.push(time, Event::Controller { controller, incarnation, event });

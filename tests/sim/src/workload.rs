@@ -60,7 +60,12 @@ fn choose_mounts(rng: &mut Rng, stack: &str) -> Vec<Mount> {
         submounts: Submounts::Included,
     };
     let kinds = [volume("data"), volume(SHARED_VOLUME), directory];
-    let chosen = kinds.into_iter().filter(|_| rng.chance(0.15)).collect::<Vec<_>>();
+    let mut chosen = Vec::new();
+    for kind in kinds {
+        if rng.chance(0.15) {
+            chosen.push(kind);
+        }
+    }
     let mount = |kind| Mount { kind, target: "/data".to_owned(), read_only: rng.chance(0.2) };
     chosen.into_iter().map(mount).collect()
 }

@@ -28,7 +28,13 @@ impl Nemesis {
     /// there is one, and a random controller otherwise. The target of a leadership transfer is always random.
     fn next_fault(&mut self, leader: Option<usize>) -> Fault {
         let any = self.random.usize(..self.controllers);
-        let victim = leader.filter(|_| self.random.bool()).unwrap_or(any);
+        let victim = if let Some(leader) = leader
+            && self.random.bool()
+        {
+            leader
+        } else {
+            any
+        };
         let other = (victim + self.random.usize(1..self.controllers)) % self.controllers;
         // The size of a range is the weight of its fault.
         match self.random.u8(..22) {

@@ -56,8 +56,11 @@ fn published_projects_run() {
 /// the number of replicas.
 fn prepare_replicas(service: &mut Value) -> u64 {
     let replicas = service["deploy"]["replicas"].as_u64().unwrap_or(1);
+    if replicas <= 1 {
+        return replicas;
+    }
     let ports = service.get_mut("ports").and_then(Value::as_array_mut);
-    for port in ports.into_iter().flatten().filter(|_| replicas > 1) {
+    for port in ports.into_iter().flatten() {
         let published = port["published"].as_str().and_then(|number| number.parse::<u64>().ok());
         let first = published.expect("a replicated service publishes fixed ports");
         port["published"] = format!("{first}-{}", first + replicas - 1).into();

@@ -143,7 +143,7 @@ fn resolve(service: &str) -> io::Result<IpAddr> {
         &[0, 0, 1, 0, 1],
     ];
     let answer = ask_by_udp(([127, 0, 0, 11], 53).into(), &query.concat())?;
-    let address = answer.last_chunk::<4>().filter(|_| answer.get(7) == Some(&1));
+    let address = if answer.get(7) == Some(&1) { answer.last_chunk::<4>() } else { None };
     address.map(|address| IpAddr::from(*address)).ok_or_else(|| io::Error::other("no address"))
 }
 

@@ -54,7 +54,8 @@ fn split_line(data: &[u8]) -> (Option<&str>, &[u8]) {
     let end = data.iter().position(|byte| *byte == b'\n');
     let (line, rest) = end.map_or((data, &[][..]), |end| (&data[..end], &data[end + 1..]));
     let is_valid = line.iter().all(|byte| matches!(byte, b' '..=b'~'));
-    (str::from_utf8(line).ok().filter(|_| is_valid), rest)
+    let text = if is_valid { str::from_utf8(line).ok() } else { None };
+    (text, rest)
 }
 
 /// Response to a request.

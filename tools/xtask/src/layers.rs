@@ -136,7 +136,7 @@ impl<'a> Diagram<'a> {
     /// Returns the child of the diagram's module through which a path leads.
     fn find_child<'p>(&self, path: &[&'p str]) -> Option<&'p str> {
         let (parent, rest) = path.split_at_checked(self.parent.len())?;
-        rest.first().copied().filter(|_| self.parent == parent)
+        if self.parent == parent { rest.first().copied() } else { None }
     }
 
     /// Returns the modules of the same or a higher row that the source of `module` imports.

@@ -1,5 +1,6 @@
 //! Tests with the real kernel, in a network namespace of their own.
 
+use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Instant;
 
@@ -37,7 +38,7 @@ async fn open_filter() -> (PacketFilter, Inputs) {
 /// Gives a random task of the view a container on this node, or removes one.
 fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
     let id = TaskId(random.u64(1..60));
-    let task = inputs.view.tasks.get(&id).filter(|_| !inputs.attached.contains_key(&id));
+    let task = if inputs.attached.contains_key(&id) { None } else { inputs.view.tasks.get(&id) };
     let Some(task) = task else { return drop(inputs.attached.remove(&id)) };
     let mut attached = Attachment::new("/n".into(), [10, 201, 0, random.u8(2..99)].into());
     attached.addresses = task.addresses.clone();
@@ -47,7 +48,12 @@ fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
     attached.ports.push(PublishedPort { host_ip, protocol, published: random.u16(9000..9004), target: 80 });
     // Several containers may have the same port, with ranges that overlap.
     let ranges = ["0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.0.9", "::/0", "fd00::/8", "fd00::1"];
-    let sources = ranges.iter().filter(|_| random.bool()).map(|range| range.parse().unwrap()).collect();
+    let mut sources = BTreeSet::new();
+    for range in ranges {
+        if random.bool() {
+            sources.insert(range.parse().unwrap());
+        }
+    }
     let rule = random.bool().then_some(SourceRule { targets: SourceRule::ALL_PORTS, sources });
     attached.allowed_sources = AllowedSources::new(Vec::from_iter(rule)).unwrap();
     inputs.attached.insert(id, attached);

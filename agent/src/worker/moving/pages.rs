@@ -322,11 +322,22 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         // With many missing pages, the file is too small for a pipe.
         for rarity in [2, 3, 20, 500] {
-            let before: BTreeMap<u64, u8> =
-                (1..800).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
-            let mut after: BTreeMap<u64, u8> =
-                (1..820).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
-            after.values_mut().filter(|_| random.u32(..rarity) == 0).for_each(|value| *value ^= 1);
+            let mut draw_pages = |end: u64| {
+                let mut pages = BTreeMap::new();
+                for n in 1..end {
+                    if random.u32(..rarity) > 0 {
+                        pages.insert(n, n as u8);
+                    }
+                }
+                pages
+            };
+            let before = draw_pages(800);
+            let mut after = draw_pages(820);
+            for value in after.values_mut() {
+                if random.u32(..rarity) == 0 {
+                    *value ^= 1;
+                }
+            }
             let top = tempfile::tempdir().unwrap();
             let [first, full, last] = [FIRST_CHECKPOINT, "full", "last"].map(|name| top.path().join(name));
             [&first, &full, &last].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());

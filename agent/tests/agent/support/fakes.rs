@@ -162,7 +162,9 @@ impl ContainerRuntime for FakeRuntime {
         }
         self.check_shim(id)?;
         let stops = !self.ignoring_stop.lock().contains(id);
-        if let Some(container) = self.containers.lock().get(id).filter(|_| stops) {
+        if let Some(container) = self.containers.lock().get(id)
+            && stops
+        {
             container.exit.send_if_modified(|now| {
                 let runs = now.is_none();
                 // The exit code of a killed process is 128 plus the number of the signal.

@@ -55,7 +55,9 @@ impl Sim {
             let node = self.nodes.get_mut(&id).unwrap();
             // Each start of a replica has a new incarnation. A replica that has restarted did not send the
             // snapshot.
-            if let Some(core) = node.core.as_mut().filter(|_| node.incarnation == incarnation) {
+            if let Some(core) = node.core.as_mut()
+                && node.incarnation == incarnation
+            {
                 core.report_snapshot(peer, arrived);
                 self.poll(id);
             }

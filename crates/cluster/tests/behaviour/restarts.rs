@@ -213,7 +213,8 @@ fn tasks_that_are_not_replaced_are_found() {
         );
         world.run_for(600_000);
         let unreplaced = find_unreplaced_tasks(&world.state, world.service("shop/web"));
-        let expected = world.tasks("shop/web").last().map(|task| task.id).filter(|_| ends);
+        let last_task = world.tasks("shop/web").last().map(|task| task.id);
+        let expected = if ends { last_task } else { None };
         assert_eq!(unreplaced, expected.into_iter().collect::<Vec<_>>(), "{policy:?} {image}");
         if ends {
             // A restart of the service resets the number of attempts.

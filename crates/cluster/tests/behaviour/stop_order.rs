@@ -196,7 +196,9 @@ fn create_stack(random: &[RandomService]) -> StackSpec {
         } else {
             replicated("web:1", service.replicas)
         };
-        let others = service.dependencies.iter().filter(|_| index > 0).map(|(other, started)| {
+        // A service depends only on earlier services, so the first has no dependencies.
+        let dependencies = if index > 0 { &service.dependencies[..] } else { &[] };
+        let others = dependencies.iter().map(|(other, started)| {
             let other = other % index.max(1);
             let condition = match (random[other].is_job, started) {
                 (true, _) => Condition::Completed,

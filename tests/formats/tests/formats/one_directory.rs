@@ -201,7 +201,10 @@ impl Trial {
     /// Rolls all services back. One directory cannot have several versions, so an unfinished update is not
     /// undone.
     fn roll_back(&mut self) {
-        let Some(before) = self.previous.take().filter(|_| self.is_complete()) else { return };
+        let Some(before) = self.previous.take() else { return };
+        if !self.is_complete() {
+            return;
+        }
         for (name, version) in before.versions {
             if self.cluster.find_service(name).template_version != version {
                 self.cluster.execute(Command::UndoRollout {

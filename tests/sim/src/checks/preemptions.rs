@@ -97,8 +97,8 @@ impl Proposal<'_> {
             let has_claim = task.claimed_node == Some(node)
                 || self.placements.contains(&(task.id, node))
                 || self.preemptions.iter().any(|other| other.node == node && other.tasks.contains(&task.id));
-            if let Some(template) =
-                self.state.template_of(task).filter(|_| is_successor || awaits_restart || has_claim)
+            if let Some(template) = self.state.template_of(task)
+                && (is_successor || awaits_restart || has_claim)
             {
                 add_task(&Locations::new(self.state), self.state, task, template, node, &mut load);
             }

@@ -67,9 +67,10 @@ impl Observer {
             let is_news = is_new_start
                 || is_new_end
                 || (task.stop_reason.is_some() && has_completed(state) && !has_completed(&self.previous));
-            let Some(service) = state.service(task.service).filter(|_| is_news) else {
+            let Some(service) = state.service(task.service) else { continue };
+            if !is_news {
                 continue;
-            };
+            }
             let release = Release::of_task(state, task);
             if is_new_start {
                 self.started.insert(task.id);
@@ -81,10 +82,14 @@ impl Observer {
                 }
                 starts.push((service, task, release));
             }
-            if let Some(release) = release.filter(|_| task.status.state == TaskState::Complete) {
+            if let Some(release) = release
+                && task.status.state == TaskState::Complete
+            {
                 self.completed.entry(service.id).or_default().insert(release.number);
             }
-            if let Some(StopReason::Preempted(by)) = task.stop_reason.filter(|_| is_new_end) {
+            if let Some(StopReason::Preempted(by)) = task.stop_reason
+                && is_new_end
+            {
                 findings.count("preemptions");
                 self.check_preemption(state, task, by, findings);
             }

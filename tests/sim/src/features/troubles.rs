@@ -143,9 +143,10 @@ impl Scenario {
             ));
         }
         let sleeper = list_needs(state, service).into_iter().skip(1).find(|other| is_asleep(other));
-        sleeper
-            .filter(|_| !working.is_empty())
-            .map(|other| (Check::NeedAsleep, format!("runs while {} sleeps", other.name), false))
+        if working.is_empty() {
+            return None;
+        }
+        sleeper.map(|other| (Check::NeedAsleep, format!("runs while {} sleeps", other.name), false))
     }
 
     fn judge_service(&self, service: &Service, since: Timestamp) -> Option<(Check, String)> {
@@ -216,8 +217,11 @@ impl Scenario {
             let is_down = |service: &&Arc<Service>| {
                 is_broken(state, service) && self.visitors.waiting.contains(&service.id)
             };
-            let down =
-                state.services_of(name).find(is_down).filter(|_| last.state == DeploymentState::RolledBack);
+            let down = if last.state == DeploymentState::RolledBack {
+                state.services_of(name).find(is_down)
+            } else {
+                None
+            };
             let is_known_good = down.is_some_and(|down| !is_broken_spec(down));
             let has_failed = matches!(last.state, DeploymentState::Failed | DeploymentState::RolledBack);
             has_failed.then(|| Trouble {

@@ -151,11 +151,11 @@ impl Scenario {
         for volume in state.volumes().filter(|volume| volume.is_unwritten_directory()) {
             let writer =
                 state.tasks_using_volume(&volume.name).find(|task| self.platform.is_running(task.id));
+            let Some(node) = writer.and_then(|task| task.node) else { continue };
             // An earlier report may still be on its way.
-            let Some(node) = writer.and_then(|task| task.node).filter(|_| self.platform.has_answered())
-            else {
+            if !self.platform.has_answered() {
                 continue;
-            };
+            }
             let own = state.volumes().filter(|other| other.nodes.contains_key(&node));
             let held = Some(own.chain([volume]).map(|held| held.name.to_string()).collect());
 

@@ -78,7 +78,8 @@ impl Visitors {
                 self.has_outage
                     || Release::of_task(state, task).is_some_and(|release| release.defect == Defect::Errors)
             };
-            let answering = Vec::from_iter(old.iter().chain(new.iter().filter(|_| share > 0)).map(fails));
+            let reached_canaries = if share > 0 { new.as_slice() } else { &[] };
+            let answering = Vec::from_iter(old.iter().chain(reached_canaries).map(fails));
             if answering.contains(&false) {
                 self.failures.remove(&make_route_key(service));
             } else if !answering.is_empty() {
@@ -89,7 +90,10 @@ impl Visitors {
                 };
                 self.failures.insert(make_route_key(service), outcomes);
             }
-            let Some(rollout) = service.rollout.as_ref().filter(|_| service.runs_canary()) else { continue };
+            let Some(rollout) = service.rollout.as_ref() else { continue };
+            if !service.runs_canary() {
+                continue;
+            }
             let figures = self.canaries.entry((*id, rollout.started)).or_default();
             let requests = rate * elapsed / SECOND;
             let of_canary = (requests * share).div_ceil(100);

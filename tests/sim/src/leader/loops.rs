@@ -184,8 +184,11 @@ impl World {
         let Some(leader_state) = self.leader_state(controller) else { return };
         let deadline = u64::try_from(leader_state.dispatcher.next_deadline().as_micros()).unwrap_or(u64::MAX);
         let dispatcher_time = clock.real_duration(leader_state.started.saturating_add(deadline));
-        let orchestrator_wake =
-            leader_state.orchestrator.next_wake().filter(|_| leader_state.pending_orchestrator_commands == 0);
+        let orchestrator_wake = if leader_state.pending_orchestrator_commands == 0 {
+            leader_state.orchestrator.next_wake()
+        } else {
+            None
+        };
         let orchestrator_time =
             orchestrator_wake.map(|wake| now + clock.real_duration(wake.millis_since(wall_time) * MILLI));
         let member_change_time = Some(leader_state.next_member_change).filter(|time| *time > now);

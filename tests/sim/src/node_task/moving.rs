@@ -26,7 +26,10 @@ impl World {
         let container = self.nodes[node].containers.get_mut(&task);
         let runs =
             |container: &&mut Container| container.exit_code.is_none() && container.standstill.is_none();
-        let Some(container) = container.filter(runs).filter(|_| !is_busy) else { return false };
+        let Some(container) = container.filter(runs) else { return false };
+        if is_busy {
+            return false;
+        }
         container.standstill = Some(Standstill::Departing(number));
         trace!(self, "machine {node}: container of task {task} is frozen for move {number}");
         self.check_program_end(node, task);

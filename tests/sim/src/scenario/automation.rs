@@ -240,7 +240,10 @@ impl Scenario {
     fn decide(&mut self, controller: usize) -> Option<Vec<Command>> {
         let leadership = self.world.find_leadership(controller)?;
         let machine = &self.world.controllers[controller];
-        let state = machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published.state();
+        if machine.paused_events.is_some() {
+            return None;
+        }
+        let state = machine.process.as_ref()?.published.state();
         let now = self.world.proposal_time(controller);
         let memory = self.measure_memory(&state);
         let (_, running) = read_web(&state)?;

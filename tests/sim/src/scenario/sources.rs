@@ -117,7 +117,10 @@ impl Scenario {
     fn decide(&mut self, controller: usize) -> Option<Vec<SourceChange>> {
         let leadership = self.world.find_leadership(controller)?;
         let machine = &self.world.controllers[controller];
-        let state = machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published.state();
+        if machine.paused_events.is_some() {
+            return None;
+        }
+        let state = machine.process.as_ref()?.published.state();
         let now = self.world.now;
         let time = self.world.proposal_time(controller);
         let Some(source) = state.source(STACK) else {
@@ -177,7 +180,10 @@ impl Scenario {
         ensure(lost.is_none(), Check::DeploymentLost, || {
             format!("a commit that works has failed: {lost:?}")
         })?;
-        let Some(running) = stack.running.as_ref().filter(|_| stack.trial.is_none()) else { return Ok(()) };
+        let Some(running) = stack.running.as_ref() else { return Ok(()) };
+        if stack.trial.is_some() {
+            return Ok(());
+        }
         let template =
             state.service_named(&ServiceName::new(STACK, "web")).map(|service| &service.spec.template);
         let is_right = template == Some(&read_service(&running.commit.id).template);

@@ -255,7 +255,13 @@ impl Run {
     fn cause_fault(&mut self) -> Checked {
         let order = self.find_order().unwrap_or_default();
         let random = self.rng.index(NODES);
-        let node = self.find_index(Some(order.writer)).filter(|_| self.rng.chance(0.5)).unwrap_or(random);
+        let node = if let Some(writer) = self.find_index(Some(order.writer))
+            && self.rng.chance(0.5)
+        {
+            writer
+        } else {
+            random
+        };
         let other = self.rng.index(NODES + 1);
         let until = self.now + self.rng.range(1_000..=60_000);
         match self.rng.index(8) {
@@ -273,7 +279,9 @@ impl Run {
             }
             6 => (self.planner, self.leaderless_until) = (None, until),
             _ => {
-                if let Some(to) = order.standby.filter(|_| self.planner.is_some()) {
+                if let Some(to) = order.standby
+                    && self.planner.is_some()
+                {
                     return self.execute(Command::MoveVolume { name: VOLUME.to_owned(), to });
                 }
             }
@@ -310,7 +318,9 @@ impl Run {
         let sends_rounds = !node.member.is_sealed();
         let is_writer = node.member.is_writer();
         self.send(index, LEADER, Message::Sync(time, report));
-        if let Some(standby) = self.find_index(order.standby).filter(|_| is_writer) {
+        if let Some(standby) = self.find_index(order.standby)
+            && is_writer
+        {
             self.send(index, standby, Message::Ask(time));
             if sends_rounds && self.now.is_multiple_of(2_000) {
                 let last = (order.phase == StandbyPhase::Handover).then_some(order.version);

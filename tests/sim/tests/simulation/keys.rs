@@ -64,7 +64,7 @@ impl Keys<'_> {
                 members
                     .iter()
                     .for_each(|(key, inner)| self.add_variants(stack, &format!("{pointer}/{key}"), inner));
-                members.keys().next().filter(|_| members.len() == 1)
+                if members.len() == 1 { members.keys().next() } else { None }
             }
             Value::Array(items) => {
                 for (position, item) in items.iter().enumerate() {

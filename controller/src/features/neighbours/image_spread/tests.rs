@@ -142,7 +142,9 @@ fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
             while !waiting.is_empty() {
                 let node = waiting.swap_remove(choose(waiting.len()));
                 let mut askers = vec![(node, Vec::new())];
-                if let Some(lost) = first.filter(|_| waiting.len() == loss) {
+                if let Some(lost) = first
+                    && waiting.len() == loss
+                {
                     cluster.lose(lost);
                     sources.remove(&lost);
                     let orphans = sources.iter().filter(|(_, source)| **source == Some(lost));
@@ -161,7 +163,9 @@ fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
                 let is_ready =
                     |source: &Option<NodeId>| source.is_none_or(|source| !sources.contains_key(&source));
                 let ready = sources.iter().find(|(_, source)| is_ready(source)).map(|(node, _)| *node);
-                if let Some(node) = ready.filter(|_| choose(3) == 0) {
+                if let Some(node) = ready
+                    && choose(3) == 0
+                {
                     sources.remove(&node);
                     cluster.finish(node);
                 }

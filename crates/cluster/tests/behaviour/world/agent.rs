@@ -74,7 +74,9 @@ impl Agent {
             let state = self.tasks.get(&id).copied().unwrap_or(TaskState::Assigned);
             let ignores_stop =
                 self.ignores_stop && state >= TaskState::Starting && assigned.desired > DesiredState::Running;
-            if let Some(next) = next_state(state, &assigned, failing).filter(|_| !ignores_stop) {
+            if let Some(next) = next_state(state, &assigned, failing)
+                && !ignores_stop
+            {
                 self.set_state(id, next, now);
                 changed = true;
             }

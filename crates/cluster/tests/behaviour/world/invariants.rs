@@ -179,8 +179,10 @@ fn check_volumes(state: &State) {
         let Some(node) = task.node else { continue };
         // The volume of a task that is stopping may have been removed. Below feature level 3, only agents
         // manage volumes.
-        let is_checked = task.is_wanted() && state.level() >= Level::THIRD;
-        for name in state.volumes_of(task).iter().filter(|_| is_checked) {
+        if !task.is_wanted() || state.level() < Level::THIRD {
+            continue;
+        }
+        for name in &state.volumes_of(task) {
             // A project's directory may get its node after its tasks. Their own tests check what they see.
             if state.volume(name).and_then(|volume| volume.find_binding()).is_some() {
                 continue;

@@ -53,7 +53,10 @@ impl FullCluster {
     fn view_controller(&mut self, controller: usize) -> Option<LeaderView> {
         let number = self.world.find_leadership(controller)?;
         let machine = &self.world.controllers[controller];
-        let published = &machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published;
+        if machine.paused_events.is_some() {
+            return None;
+        }
+        let published = &machine.process.as_ref()?.published;
         let subscription = self.subscriptions.entry(number).or_insert_with(|| published.subscribe());
         let changes = std::iter::from_fn(|| subscription.try_next()).collect();
         let state = published.state();

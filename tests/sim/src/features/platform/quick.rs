@@ -227,7 +227,10 @@ impl QuickCluster {
             if !is_known && (is_lost || machine.absence.is_none()) {
                 nodes.push((*node, wanted, String::new()));
             }
-            let Some(load) = state.find_load(*node).filter(|_| machine.absence.is_none()) else { continue };
+            let Some(load) = state.find_load(*node) else { continue };
+            if machine.absence.is_some() {
+                continue;
+            }
             machine.containers.retain(|task, _| load.tasks.contains(task));
             for task in load.tasks.iter().filter_map(|id| state.task(*id)) {
                 let container = machine.containers.entry(task.id).or_insert_with(|| Container {
@@ -240,7 +243,7 @@ impl QuickCluster {
                     checked = checked.and(self.runs.check_container_start(task.id));
                 }
                 if container.state > task.status.state {
-                    let code = container.exit_code.filter(|_| container.state.is_final());
+                    let code = if container.state.is_final() { container.exit_code } else { None };
                     reports.push(TaskReport {
                         task: task.id,
                         node: *node,

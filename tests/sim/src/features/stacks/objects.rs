@@ -35,8 +35,13 @@ pub(super) fn draw_directories(rng: &mut Rng, role: Role, probability: f64) -> V
 
 /// Draws the kinds of files that a service mounts.
 pub(super) fn draw_files(rng: &mut Rng, role: Role) -> Vec<FileKind> {
-    let kinds = [FileKind::Secret, FileKind::Config].into_iter();
-    kinds.filter(|_| role != Role::Dump && rng.chance(0.2)).collect()
+    let mut kinds = Vec::new();
+    for kind in [FileKind::Secret, FileKind::Config] {
+        if role != Role::Dump && rng.chance(0.2) {
+            kinds.push(kind);
+        }
+    }
+    kinds
 }
 
 pub(super) fn draw_network(rng: &mut Rng, project: &str) -> NetworkSpec {
@@ -48,7 +53,7 @@ pub(super) fn draw_network(rng: &mut Rng, project: &str) -> NetworkSpec {
         attachable: rng.chance(0.1),
         ipv6: rng.chance(0.1),
         encrypted: driver == NetworkDriver::Overlay && rng.chance(0.1),
-        subnet: subnet.filter(|_| rng.chance(0.1)),
+        subnet: if rng.chance(0.1) { subnet } else { None },
         mtu: rng.chance(0.1).then_some(1_300),
         ..NetworkSpec::default()
     }
