@@ -25,7 +25,7 @@ const SUBSCRIBER_QUEUE: usize = 4096;
 /// Number of batches that a subscriber with an event filter may fall behind. It receives only the rare
 /// batches that match.
 const RARE_SUBSCRIBER_QUEUE: usize = 64;
-/// Number of events that ends a batch. The size of commands is no measure of their work: a small command can
+/// Number of events that ends a batch. The size of commands does not measure their work: a small command can
 /// cause many events, and each takes up to 50 microseconds in a large cluster.
 const MAX_BATCH_EVENTS: usize = 1000;
 /// Number of bytes of log entries that take as long to apply as one task takes to write to and read from a
@@ -40,7 +40,7 @@ pub type Raft = RaftHandle<Outcome>;
 pub struct View {
     /// Last applied log index.
     pub index: u64,
-    /// State.
+    /// State after the entries up to that index.
     pub state: Arc<State>,
 }
 

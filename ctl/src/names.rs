@@ -40,7 +40,8 @@ pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<Res
     for name in names {
         let found = resolve_in_services(&services, name)?;
         let project = match found {
-            // Every name that is no stack or service resolves to a task, so it may also be a project.
+            // Every name that is neither a stack nor a service resolves to a task, so it may also be a
+            // project.
             ResolvedName::Task(_) => find_project(&services, name),
             _ => Vec::new(),
         };
@@ -94,8 +95,8 @@ fn find_project(services: &[Service], name: &str) -> Vec<ResolvedName> {
     members.map(|service| ResolvedName::Service(service.name.clone())).collect()
 }
 
-/// Resolves names, and replaces each stack by those of its services for which `is_included` returns true. The
-/// result has no duplicates.
+/// Resolves names, and replaces each stack with each of its services for which `is_included` returns true.
+/// The result has no duplicates.
 ///
 /// # Errors
 /// As [`resolve`].

@@ -30,7 +30,7 @@ pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
 /// Reads a file with a key, a certificate or credentials, in any Unicode encoding.
 ///
 /// # Errors
-/// If the file cannot be read, or is no text.
+/// If the file cannot be read, or is not text.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let failed = |cause: &str| Failure::failed(format!("cannot read {}: {cause}", path.display()));
     // The kind only selects the size limit.

@@ -54,7 +54,7 @@ use thiserror::Error;
 pub struct Invalid {
     /// Path of the field, for example `services.web.healthcheck.interval`.
     pub field: String,
-    /// Reason.
+    /// Reason why the field is invalid.
     pub reason: String,
 }
 

@@ -261,7 +261,7 @@ impl Api {
     }
 
     /// Returns whether a permission is for a repository whose images may have been pulled with a login: by
-    /// the cache with the cluster's credentials, or by the Docker endpoint with those of a user.
+    /// the cache with the cluster's credentials, or by the Docker endpoint with a user's credentials.
     async fn may_be_private(&self, needed: Permission<'_>) -> Result<bool, StorageError> {
         let Permission::Use(_, name) = needed else { return Ok(false) };
         if is_shared_repository(name) {

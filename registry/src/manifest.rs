@@ -39,7 +39,7 @@ pub struct Manifest {
     pub subject: Option<Digest>,
     /// Artifact type, as reported by the referrers API.
     pub artifact_type: Option<String>,
-    /// Annotations.
+    /// Annotations of the manifest.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -56,7 +56,7 @@ pub struct Referrer {
     /// Artifact type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
-    /// Annotations.
+    /// Annotations of the referring manifest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }

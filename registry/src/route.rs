@@ -18,34 +18,34 @@ pub enum Route {
     Health,
     /// `/readyz`: whether the store responds
     Ready,
-    /// `/metrics`
+    /// `/metrics`: the registry's metrics
     Metrics,
-    /// `/v2/token`
+    /// `/v2/token`: a bearer token for a client
     Token,
     /// `/wharf/v1/password`: a password for the holder of a certificate
     Password,
-    /// `/wharf/v1/accounts`
+    /// `/wharf/v1/accounts`: the list of accounts
     Accounts,
     /// `/wharf/v1/accounts/NAME`. The name is not checked yet.
     Account(String),
     /// `/wharf/v1/replication`: requests of standbys
     Replication,
-    /// `/v2/`
+    /// `/v2/`: the check that the server supports this API version
     Version,
-    /// `/v2/_catalog`
+    /// `/v2/_catalog`: the list of repositories
     Catalog,
-    /// `/v2/NAME/tags/list`
+    /// `/v2/NAME/tags/list`: the tags of a repository
     Tags(RepoName),
     /// `/v2/NAME/manifests/REFERENCE`. The reference is not checked yet, because an invalid one means "not
     /// found" for reads, but is an error for writes.
     Manifest(RepoName, String),
-    /// `/v2/NAME/blobs/DIGEST`
+    /// `/v2/NAME/blobs/DIGEST`: one blob
     Blob(RepoName, Digest),
-    /// `/v2/NAME/blobs/uploads/`
+    /// `/v2/NAME/blobs/uploads/`: the start of an upload
     Uploads(RepoName),
     /// `/v2/NAME/blobs/uploads/ID`. The ID is not checked yet.
     Upload(RepoName, String),
-    /// `/v2/NAME/referrers/DIGEST`
+    /// `/v2/NAME/referrers/DIGEST`: the manifests that have this digest as their subject
     Referrers(RepoName, Digest),
     /// `/v2/NAME/_wharf/untagged/list`: manifests that no tag refers to
     Untagged(RepoName),

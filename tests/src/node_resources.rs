@@ -38,7 +38,7 @@ pub struct ProcessUsage {
     pub memory: u64,
     /// Open descriptors.
     pub descriptors: usize,
-    /// Threads.
+    /// Number of threads.
     pub threads: usize,
 }
 

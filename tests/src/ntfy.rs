@@ -33,9 +33,9 @@ pub struct Ntfy {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct NtfyMessage {
-    /// Title.
+    /// Title of the message.
     pub title: String,
-    /// Text.
+    /// Text of the message.
     pub message: String,
     /// Priority from 1 to 5.
     pub priority: u8,

@@ -56,7 +56,7 @@ impl Kind {
 /// Request with its result.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Kind.
+    /// Kind of the request.
     pub kind: Kind,
     /// Index of the node to which it was sent.
     pub node: usize,

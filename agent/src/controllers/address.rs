@@ -215,7 +215,7 @@ impl NodeAddress {
     /// Updates and stores the translated address, given that a controller has seen a connection come from
     /// `seen`.
     fn detect_translation(&mut self, seen: IpAddr, controllers: &[String]) {
-        // A session may have started before the node's address changed, so a former address is no sign of
+        // A session may have started before the node's address changed, so a former address does not indicate
         // NAT.
         let is_own_address = seen == self.address || self.former.contains(&seen) || is_local(seen);
         // A translation is irrelevant if the node advertises an address from which it does not connect, such

@@ -50,7 +50,8 @@ impl<'a> Layers<'a> {
         let key = task_handle.container_id.parse().map_err(|error| failed(task_handle, error))?;
         let root = copy::open_task_root(task_handle).await?;
         let mut excluded = root.mounts;
-        // This file marks the root filesystem as that of a container. Wharf has created it, not the user.
+        // This file marks the root filesystem as belonging to a container. Wharf has created it, not the
+        // user.
         excluded.insert(PathBuf::from(CONTAINER_MARK));
         let view = ContainerView { ids: root.directory.id_maps().clone(), mounts: excluded };
         Ok(Layers { task_handle, key, images: builder.images(), view })

@@ -30,7 +30,7 @@ use wharf_cluster::model::Protocol;
 use super::netfilter::{Message, Socket, encode_bytes, encode_nested, encode_number, find_attribute};
 use super::rules::UdpTargets;
 
-/// Commands.
+/// Commands of conntrack's netlink protocol.
 const GET: i32 = 1;
 const DELETE: i32 = 2;
 /// Attributes of an entry. The first two describe the client's packets and the replies.

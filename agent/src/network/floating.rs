@@ -149,7 +149,7 @@ impl FloatingAddress {
                     self.is_held.send_if_modified(|old| std::mem::replace(old, is_held) != is_held);
                     delay
                 }
-                // Nothing is to be done until the leader assigns a candidacy.
+                // There is nothing to do until the leader assigns a candidacy.
                 None => Duration::MAX,
             };
             tokio::select! {

@@ -40,7 +40,7 @@ pub trait MovingNetwork: Send + Sync {
     /// because an agent that starts during the move routes them to the old node.
     async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError>;
 
-    /// Temporarily adds those of `addresses` that a container lacks, without routes, or removes them again if
+    /// Temporarily adds the `addresses` that a container lacks, without routes, or removes them again if
     /// `is_lent` is false. A socket can be restored only while its local address exists.
     async fn lend_addresses(
         &self,

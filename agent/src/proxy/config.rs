@@ -23,7 +23,7 @@ pub(super) struct ProxyConfig {
     pub(super) sequence: u64,
     /// Ports for HTTP and HTTPS. The list is empty if the proxy must not run.
     pub(super) ports: Vec<(Entrance, u16)>,
-    /// Routes.
+    /// Routing table of the proxy.
     pub(super) table: Arc<Table>,
     /// TLS certificates, and the answers to ACME challenges.
     pub(super) certificates: Arc<(Vec<Certificate>, Vec<Challenge>)>,

@@ -36,7 +36,7 @@ pub(super) enum Request {
     /// Stop forwarding a port. Succeeds if it isn't forwarded.
     #[serde(rename = "Close")]
     RemoveForward(PortForward),
-    /// Exit.
+    /// Makes the holder exit.
     #[serde(rename = "End")]
     Stop,
 }

@@ -78,8 +78,8 @@ impl HealthMonitor {
             let started = now_millis();
             let output = match self.run_check().await {
                 Ok(output) => output,
-                // These are no results. Other code notices and handles the end of the container, and the
-                // health of a paused container is unknown.
+                // These errors do not count as results of the check. Other code notices and handles the end
+                // of the container, and the health of a paused container is unknown.
                 Err(RuntimeError::NotRunning(_) | RuntimeError::NotFound(_) | RuntimeError::Paused(_)) => {
                     continue;
                 }

@@ -48,7 +48,7 @@ struct ReportState {
 }
 
 impl Reports {
-    /// Starts with the statuses that an earlier agent stored. All of them are to be sent.
+    /// Starts with the statuses that an earlier agent stored. All of them will be sent.
     pub fn new(statuses: impl IntoIterator<Item = (TaskId, Status)>) -> Self {
         let statuses: BTreeMap<TaskId, Status> = statuses.into_iter().collect();
         Reports {

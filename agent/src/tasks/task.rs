@@ -229,7 +229,7 @@ fn set_default_hostname(spec: &mut ContainerSpec, task: TaskId) {
 /// Status of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// State.
+    /// State that the task has reached.
     pub state: TaskState,
     /// Time at which the task reached the state. For a standalone container, the time of its last start.
     pub at: Timestamp,

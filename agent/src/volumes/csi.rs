@@ -151,8 +151,8 @@ impl CsiVolumes {
         }
         match plugin {
             Some(plugin) => {
-                // A plugin that no longer knows a volume will never unmount it. So `NotFound` is no error,
-                // and `unmount_rest` removes the mounts that the plugin has left.
+                // A plugin that no longer knows a volume will never unmount it. So `NotFound` is not an
+                // error, and `unmount_rest` removes the mounts that the plugin has left.
                 let accept_missing =
                     |status: Status| if status.code() == Code::NotFound { Ok(()) } else { Err(status) };
                 plugin.unpublish(call, &dirs.target).await.or_else(accept_missing)?;

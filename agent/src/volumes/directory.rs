@@ -94,7 +94,7 @@ struct DataRoot(File);
 /// Path of an entry in `_data` whose parent directory is held open, so that a container cannot redirect the
 /// path with a symbolic link. Only the entry itself can be a link.
 struct Location {
-    /// `/proc/self/fd/PARENT/NAME`.
+    /// Path in the form `/proc/self/fd/PARENT/NAME`.
     path: PathBuf,
     /// Descriptor of the parent directory, which keeps `path` valid.
     parent: OwnedFd,
@@ -165,7 +165,7 @@ fn looks_unwritten(file: &FileHandle, delivered: Option<DeliveredEntry>) -> io::
         Some(DeliveredEntry { content: Content::Link(target), .. }) => {
             found.is_symlink() && file.read_link()? == Path::new(&target)
         }
-        // The project has not delivered this entry. Only directories and mount points are no writes.
+        // The project has not delivered this entry. Only directories and mount points do not count as writes.
         _ => found.is_dir() || is_mount_point(found),
     })
 }

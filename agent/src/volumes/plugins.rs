@@ -65,7 +65,7 @@ pub(crate) struct PluginVolumes {
 
 impl PluginVolumes {
     /// Takes over the mounts that were recorded before the agent restarted. `is_active` tells whether a task
-    /// may still need its mounts; those of the other tasks become abandoned.
+    /// may still need its mounts; the mounts of the other tasks become abandoned.
     pub(crate) fn new(
         plugin_dirs: Vec<PathBuf>,
         volumes_dir: PathBuf,

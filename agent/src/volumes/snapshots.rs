@@ -1,4 +1,4 @@
-//! Snapshots of a volume on its node. The volume's files are in `VOLUME/_data`, and those of a snapshot in
+//! Snapshots of a volume on its node. The volume's files are in `VOLUME/_data`, and a snapshot's files are in
 //! `VOLUME/snapshots/NAME/_data`.
 
 use std::fs::{self, File};

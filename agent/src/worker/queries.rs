@@ -31,7 +31,7 @@ impl Worker {
         &self.components.registries
     }
 
-    /// Returns the task states that are to be sent to the controller.
+    /// Returns the task states that must be sent to the controller.
     pub fn reports(&self) -> Arc<Reports> {
         self.components.reports.clone()
     }

@@ -146,7 +146,7 @@ fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
     names.truncate(MAX_NAMES);
 }
 
-/// Returns whether the CAs in the state are older than those of the credentials. That happens while a
+/// Returns whether the CAs in the state are older than the CAs in the credentials. That happens while a
 /// controller applies its log after a start, and it must not return to a replaced CA then.
 ///
 /// Both lists begin with their oldest CA, and a rotation goes from `[old]` through `[old, new]` to `[new]`.
@@ -169,7 +169,7 @@ fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
 fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
     let state = core.published.state();
     let authority = load_authority(&state).map_err(keep_message)?;
-    // If the state's CAs differ from those of this controller's own certificate, the state may be outdated,
+    // If the state's CAs differ from the CAs of this controller's own certificate, the state may be outdated,
     // so nothing is issued.
     if !own.is_issued_by(&authority.hashes()) {
         return Ok(());

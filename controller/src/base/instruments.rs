@@ -40,7 +40,7 @@ pub(crate) fn record_call(path: Option<&str>, response: &http::HeaderMap, durati
     let Some(instruments) = &*INSTRUMENTS else { return };
     let code = response.get("grpc-status").map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
     // Clients choose the path, and must not be able to create any number of series with it. With these codes,
-    // the path may not be that of a real method, so such calls share the label `other`.
+    // the path may not belong to a real method, so such calls share the label `other`.
     let method = match code {
         Code::Unimplemented | Code::Unavailable | Code::ResourceExhausted => "other",
         _ => path.and_then(|path| path.strip_prefix("/wharf.v1.")).unwrap_or("other"),

@@ -128,7 +128,7 @@ impl Proposer {
         let median_clock = self.read_clocks();
         let mut clock = self.clock.lock();
         let elapsed = self.started_at.elapsed();
-        // Without the leader's clock, the time must at least not fall behind that of the state.
+        // Without the leader's clock, the time must at least not fall behind the time in the state.
         let Some(clock) = clock.as_mut() else {
             return self.published.state().now().max(median_clock.unwrap_or_default());
         };

@@ -112,7 +112,7 @@ fn create_leader_error() -> Status {
 }
 
 /// Returns the blob of a request if the node may have it. `blob.target` is the digest of its image, and
-/// `blob.digest` that of the blob itself.
+/// `blob.digest` is the digest of the blob itself.
 fn check_blob<'a>(state: &State, node: NodeId, blob: Option<&'a ImageBlob>) -> Result<&'a ImageBlob, Status> {
     let blob = blob.filter(|blob| blob.target.len().max(blob.digest.len()) <= MAX_DIGEST_LENGTH);
     let blob = blob.ok_or_else(|| Status::invalid_argument("the request names no blob"))?;

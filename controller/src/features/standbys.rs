@@ -128,8 +128,8 @@ pub(crate) async fn sync(
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }
     }
-    // The node asks about volumes of which it has data. `own_volumes` are those that no other node has.
-    // `plain_volumes` are those of them that belong to no unit.
+    // The node asks about volumes of which it has data. `own_volumes` are the volumes that no other node has.
+    // `plain_volumes` are the `own_volumes` that belong to no unit.
     for name in request.volumes.into_iter().filter(|name| is_home(&state, node, name)) {
         if state.volume(&name).is_none_or(|volume| state.find_standby_writer(volume).is_none()) {
             response.plain_volumes.push(name.clone());

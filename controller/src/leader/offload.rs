@@ -35,7 +35,7 @@ pub(crate) async fn run_decision<T: Send + 'static>(
 }
 
 /// Runs `work`, which may scan every task of `state`, on this thread. If there are many tasks, tokio first
-/// moves its other futures from this thread to another one.
+/// moves its other futures from this thread to another thread.
 pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
     // `block_in_place` panics in a single-threaded runtime.
     let has_other_threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;

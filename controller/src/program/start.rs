@@ -271,7 +271,7 @@ struct PreparedData {
 
 /// Initializes the data directory if necessary, and loads this controller's credentials. The cases are:
 ///
-/// 1. A backup is to be restored, or its restore was interrupted: restores it.
+/// 1. The restore of a backup is requested, or was interrupted: restores the backup.
 /// 2. The directory is empty: joins a cluster, or saves the first command of a new cluster and continues with
 ///    3.
 /// 3. The directory has a first command, from step 2 or from an interrupted start: creates the other files

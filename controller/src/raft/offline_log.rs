@@ -26,7 +26,7 @@ const EARLIEST_TIME: u64 = 1_767_225_600_000;
 pub enum LogItem<'a> {
     /// Newest snapshot, if there is one. Always the first item.
     Snapshot(&'a mut dyn Read),
-    /// Command.
+    /// Log entry with a command.
     Command {
         /// Log index.
         index: u64,

@@ -79,7 +79,7 @@ pub enum CoreError {
     Restore {
         /// Log index of the snapshot.
         index: u64,
-        /// Cause.
+        /// Reason why the snapshot cannot be restored.
         source: RestoreError,
     },
     /// raft-rs rejected the configuration or the stored state.
@@ -110,7 +110,7 @@ pub enum StepError {
     /// A follower acknowledges entries that the leader has not written.
     #[error("controller {from} acknowledges entry {index}, but the log ends at {last}")]
     BeyondLog {
-        /// Follower.
+        /// Id of the follower.
         from: u64,
         /// Acknowledged log index.
         index: u64,

@@ -13,7 +13,7 @@ pub enum Role {
     PreCandidate,
     /// Runs for leader.
     Candidate,
-    /// Leads.
+    /// Leads the Raft group.
     Leader,
 }
 

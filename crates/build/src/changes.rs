@@ -1,7 +1,7 @@
 //! Applies Dockerfile instructions that only change an image's config, for `wharf commit -c`.
 //!
 //! The changes are put into a generated Dockerfile after `FROM scratch`, which is then parsed and evaluated
-//! like that of a build. So change 1 is in line 2, and errors are converted back from line numbers.
+//! like the Dockerfile of a build. So change 1 is in line 2, and errors are converted back from line numbers.
 
 use thiserror::Error;
 use wharf_image::ImageConfig;

@@ -19,7 +19,7 @@ pub enum Event {
     Log {
         /// Number of the step.
         step: u32,
-        /// Output.
+        /// Output that the step has written.
         bytes: Vec<u8>,
     },
     /// A step has finished.
@@ -35,7 +35,7 @@ pub enum Event {
     Failed {
         /// Number of the step.
         step: u32,
-        /// Cause.
+        /// Reason why the step has failed.
         message: String,
     },
     /// Note for the user.

@@ -89,7 +89,7 @@ pub struct GraphStage {
     pub base: Base,
     /// Platform of the stage.
     pub platform: Platform,
-    /// Instructions.
+    /// Instructions of the stage.
     pub instructions: Vec<LocatedInstruction>,
     /// Stages that must be built before, including the base.
     pub needs: BTreeSet<usize>,

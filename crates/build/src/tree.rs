@@ -40,7 +40,7 @@ pub struct FileNode {
 pub enum NodeKind {
     /// Regular file with its content.
     File(Content),
-    /// Directory.
+    /// The node is a directory.
     Directory,
     /// Symbolic link with its target.
     Link(String),

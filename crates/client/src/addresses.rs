@@ -51,13 +51,13 @@ pub async fn fetch_addresses(connection: &Connected) -> Option<Vec<String>> {
 /// Updates the `known` addresses with those that the cluster has just `reported`. Returns the known addresses
 /// that remain, in their current order, followed by the new ones.
 ///
-/// A known address that is not reported is either that of a removed controller, or one that the user has
-/// configured: a DNS name, or the outer address of a NAT gateway or tunnel. Only the first kind is dropped.
-/// The kinds are told apart as follows:
+/// A known address that is not reported either belongs to a removed controller, or was configured by the
+/// user: a DNS name, or the outer address of a NAT gateway or tunnel. Only the first kind is dropped. The
+/// kinds are told apart as follows:
 ///
-/// * If there is a `previous` report, the addresses in it are those of controllers.
+/// * If there is a `previous` report, the addresses in it belong to controllers.
 /// * Otherwise `connected`, the address in use, decides. If it is reported, the client reaches the
-///   controllers directly, so all known addresses are taken for those of controllers. If not, all are kept.
+///   controllers directly, so all known addresses are assumed to belong to controllers. If not, all are kept.
 pub fn merge_addresses(
     known: &[String],
     connected: &str,

@@ -91,7 +91,8 @@ async fn find_problems(client: &Client, request_for: impl Fn(Kind) -> GetRequest
     let services: Vec<Service> = client.list(&request_for(Kind::Service)).await?;
     let events: Vec<Event> = client.list(&request_for(Kind::Event)).await?;
     let now = Timestamp(to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()));
-    // Not all tasks of the cluster are read: only those of one-off containers (`wharf run`) and of suspects.
+    // Not all tasks of the cluster are read: only the tasks of one-off containers (`wharf run`) and of
+    // suspects.
     let mut tasks: Vec<Task> =
         client.list(&GetRequest { stack: RUN_STACK.to_owned(), ..request_for(Kind::Task) }).await?;
     for suspect in select_suspects(&services, &events, now).into_iter().take(MAX_SUSPECTS) {

@@ -127,7 +127,7 @@ pub struct StateBeforeChange {
     ended: BTreeSet<String>,
     /// IDs of running tasks.
     running: BTreeSet<String>,
-    /// True if the change is a rollback that a user has requested. Its end is no failure then.
+    /// True if the change is a rollback that a user has requested. Its end then does not count as a failure.
     is_rollback: bool,
 }
 

@@ -184,7 +184,7 @@ impl KnownObjects {
     }
 
     /// Removes the known objects that are missing in the completed list. Events are an exception: old ones
-    /// are dropped from the list, which is no change to report.
+    /// are dropped from the list, which is not reported as a change.
     fn end_list(&mut self) {
         let listed = self.keys_in_list.take().unwrap_or_default();
         let removed: Vec<String> = self.known.keys().filter(|key| !listed.contains(*key)).cloned().collect();

@@ -3,8 +3,9 @@
 //! A canary is a task of the new version that gets a share of the requests before the rollout continues. It
 //! fails if its rate of errors, or of slow answers, exceeds the old version's rate by more than a tolerance
 //! and by more than chance explains. It passes if both rates are within the tolerance. In between it
-//! continues, because more requests settle the question. If the old version fails most requests, it is no
-//! baseline: the canary does not pass by failing equally often, and its answer times are not compared.
+//! continues, because more requests settle the question. If the old version fails most requests, it cannot
+//! serve as a baseline: the canary does not pass by failing equally often, and its answer times are not
+//! compared.
 //!
 //! # States
 //!
@@ -157,7 +158,7 @@ fn decide(
     let start = find_start(state, service);
     let has_run_long_enough = start.is_some_and(|start| start.plus(settings.duration) <= now);
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
-    // An old version that fails most requests is no baseline for answer times.
+    // An old version that fails most requests cannot serve as a baseline for answer times.
     let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {
         return (

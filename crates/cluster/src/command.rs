@@ -74,7 +74,7 @@ pub enum Command {
     /// Assigns an id to a controller that joins. A membership change then adds it to the Raft group.
     AddController {
         name: String,
-        /// `host:port`.
+        /// Address of the controller, as `host:port`.
         address: String,
         /// Highest feature level that the controller supports. The command is rejected if the cluster's level
         /// is higher.
@@ -85,7 +85,7 @@ pub enum Command {
     SetControllerAddress {
         controller: ControllerId,
         name: String,
-        /// `host:port`.
+        /// Address of the controller, as `host:port`.
         address: String,
     },
     /// Deletes a controller from the table of controllers. The leader then removes it from the Raft group.

@@ -230,7 +230,7 @@ pub enum Event {
     NetworkJoined { name: Arc<str>, service: ServiceId, address: Ipv4Addr },
     /// A service left a network.
     NetworkLeft { name: Arc<str>, service: ServiceId },
-    /// A network is to be removed together with its last service.
+    /// A network will be removed together with its last service.
     NetworkRemoving { name: Arc<str> },
     /// A network was removed.
     NetworkRemoved { name: Arc<str> },

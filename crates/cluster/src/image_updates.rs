@@ -78,7 +78,7 @@ impl fmt::Display for Stage {
 /// State of a service that follows new images, for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assessment {
-    /// Progress.
+    /// Progress of the update.
     pub stage: Stage,
     /// The new or the failed image; empty if there is none.
     pub image: String,

@@ -62,11 +62,11 @@ pub struct Preview {
 /// Tasks of a service that would have no node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unplaced {
-    /// Service.
+    /// Service to which the tasks belong.
     pub service: ServiceName,
     /// Number of tasks; 0 if a global service has no suitable node.
     pub tasks: usize,
-    /// Reason.
+    /// Reason why the tasks would have no node.
     pub reason: String,
     /// True if the tasks only wait for a dependency.
     pub is_wait: bool,
@@ -75,7 +75,7 @@ pub struct Unplaced {
 /// Change of one service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// Service.
+    /// Service that changes.
     pub service: ServiceName,
     /// Kind of the change.
     pub action: Action,
@@ -116,7 +116,7 @@ pub enum Action {
 pub struct PlannedTask {
     /// Its service.
     pub service: ServiceName,
-    /// Slot.
+    /// Slot of the new task.
     pub slot: Slot,
     /// Id of the node.
     pub node: NodeId,

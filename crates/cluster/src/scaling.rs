@@ -62,7 +62,7 @@ pub enum Purpose {
 pub struct TaskLoad {
     /// Billionths of a CPU.
     pub nano_cpus: u64,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: u64,
 }
 

@@ -72,11 +72,11 @@ pub struct Decisions {
 /// Tasks of one service's template version without a suitable node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UnplacedGroup {
-    /// Service.
+    /// Service to which the tasks belong.
     pub service: ServiceId,
     /// Template version.
     pub template_version: u64,
-    /// Tasks.
+    /// Tasks that have no suitable node.
     pub tasks: Vec<TaskId>,
     /// Reason, with the number of nodes that each filter rejected.
     pub reason: Arc<str>,

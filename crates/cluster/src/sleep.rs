@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Way in which a service needs another service.
 #[derive(Clone, Copy)]
 enum Link {
-    /// `depends_on`.
+    /// The service lists the other service in `depends_on`.
     Dependency,
     /// A required `near` affinity.
     Neighbour,

@@ -167,7 +167,7 @@ impl<W: Write> Write for BackupWriter<W> {
 /// Complete backup with a matching checksum.
 #[derive(Debug)]
 pub struct Backup<F> {
-    /// Description.
+    /// Header that describes the backup.
     pub header: Header,
     /// Checksum, which identifies this backup.
     pub checksum: [u8; 32],

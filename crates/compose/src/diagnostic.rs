@@ -23,7 +23,7 @@ impl fmt::Display for Severity {
 /// Error or warning about one position in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// Severity.
+    /// Whether this is an error or a warning.
     pub severity: Severity,
     /// File name relative to the current directory. Empty if the diagnostic is not about a file.
     pub file: String,

@@ -73,7 +73,7 @@ struct MarkedFile {
     marks: Vec<Option<String>>,
 }
 
-/// Ignores the outer variables. They include the whole environment of the program, which is no part of a
+/// Ignores the outer variables. They include the whole environment of the program, which is not part of a
 /// project.
 impl PartialEq for MarkedFile {
     fn eq(&self, other: &Self) -> bool {

@@ -92,7 +92,7 @@ pub(crate) fn parse_project(
         networks: networks::parse_networks(session, &root, &name),
     };
     let mut services = IndexMap::new();
-    // The services as they are written, including those of inactive profiles.
+    // The services as they are written, including the services of inactive profiles.
     let mut definitions = parse_named_entries(session, &root, "services");
     let provided_services = remove_provided_services(&mut definitions, &mut session.report);
     let mut disabled_services = BTreeSet::new();

@@ -307,7 +307,8 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
         if !(is_removable && is_old && filters.matches_labels(&describe::labels(&network, &engine.scope))) {
             continue;
         }
-        // A failed removal is no error. For example, a container may have joined the network in the meantime.
+        // A failed removal is not an error. For example, a container may have joined the network in the
+        // meantime.
         if remove_named(engine, network.name.clone()).await.is_ok() {
             removed.push(shown_name(&network, &engine.scope).to_owned());
         }
@@ -383,8 +384,8 @@ async fn disconnect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     Ok(reply::empty(StatusCode::OK))
 }
 
-/// Finds the network from which a container is to be disconnected. If it was removed while the container was
-/// stopped, only the container still has its name. The result then has no other field than that name.
+/// Finds the network that a container should leave. If it was removed while the container was stopped, only
+/// the container still has its name. The result then has no other field than that name.
 async fn find_network_to_leave(
     engine: &Engine,
     container: &Container,
@@ -431,7 +432,7 @@ fn connect_predefined(container: &Container, name: &str) -> Result<(), ApiError>
 }
 
 /// Answers a request to disconnect a container from a predefined network, without changing anything. A
-/// container leaves that network by itself when it joins another one.
+/// container leaves that network by itself when it joins another network.
 fn disconnect_predefined(container: &Container, name: &str) -> Result<(), ApiError> {
     if find_predefined_network(container) != Some(name) {
         return Err(not_connected(container, name));

@@ -136,7 +136,7 @@ impl FromStr for OneTimeCode {
     }
 }
 
-/// Reason why a text is no token or code. The messages do not repeat the text, which may contain a secret.
+/// Reason why a text is not a token or code. The messages do not repeat the text, which may contain a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AccessTextError {
     /// The text has another prefix than a token.

@@ -327,7 +327,7 @@ pub enum AuthorityError {
     /// The signing request is invalid.
     #[error("the certificate request is rejected: {reason}")]
     Request {
-        /// Reason.
+        /// Reason why the request is invalid.
         reason: String,
     },
     /// No key or serial number could be generated.

@@ -12,7 +12,7 @@ const MAX_ID_LENGTH: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Controller.
+    /// Controller of the cluster.
     Controller,
     /// Agent of a node.
     Agent,

@@ -160,7 +160,7 @@ async fn perform_handshake(
                 Some(tls) if warnings.count_failure(remote.ip()) => {
                     warn!(%remote, reason = describe_tls_error(tls), "rejected a TLS connection");
                 }
-                // Port scans and probes of load balancers also end here, so this is no warning.
+                // Port scans and probes of load balancers also end here, so this is not logged as a warning.
                 _ => debug!(%remote, %error, "connection lost in its TLS handshake"),
             }
             return None;

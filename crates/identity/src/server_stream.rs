@@ -74,7 +74,8 @@ impl ServerStream {
         let is_agent_at_controller = client.role == Role::Agent && own.identity().role == Role::Controller;
         let rotation = tokio::spawn(async move {
             let mut latest_cas = own.ca_hashes().to_vec();
-            // Called with each version of the credentials. It compares their CAs with those of the last call.
+            // Called with each version of the credentials. It compares their CAs with the CAs of the last
+            // call.
             let ends_connection = |credentials: &Arc<Credentials>| {
                 let previous_cas = std::mem::replace(&mut latest_cas, credentials.ca_hashes().to_vec());
                 let was_ca_removed = previous_cas.iter().any(|hash| !credentials.trusts(*hash));

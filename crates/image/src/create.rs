@@ -1,8 +1,8 @@
 //! Stores layers and images that are created on this machine, instead of being pulled.
 //!
-//! A layer has three digests, as in the OCI image specification: that of its compressed blob, the *diff ID*
-//! of its uncompressed tar, and the *chain ID*, which also covers all layers below it. Unpacked layers are
-//! stored by chain ID. `Inner` holds the stores of this machine.
+//! A layer has three digests, as in the OCI image specification: the digest of its compressed blob, the *diff
+//! ID* of its uncompressed tar, and the *chain ID*, which also covers all layers below it. Unpacked layers
+//! are stored by chain ID. `Inner` holds the stores of this machine.
 
 use std::path::Path;
 

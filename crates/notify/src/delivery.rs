@@ -110,7 +110,7 @@ impl Hook {
     /// Sends a message to the recipients that have not accepted it yet. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. A recipient's refusal is no error if another recipient has
+    /// When the message has to be sent again. A recipient's refusal is not an error if another recipient has
     /// accepted the message, unless it is a test message.
     pub async fn deliver(
         &self,

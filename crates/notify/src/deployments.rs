@@ -72,7 +72,7 @@ pub(crate) fn decide(
     state.stacks().find_map(|stack| {
         let reported =
             target.deployed.get(&ChangeSubject::Stack(stack.name.clone())).copied().unwrap_or_default();
-        // `RUN_STACK` holds the containers of `wharf run` and `docker run`, which are no deployments.
+        // `RUN_STACK` holds the containers of `wharf run` and `docker run`, which are not deployments.
         let is_due = stack.updated > reported && stack.name != RUN_STACK && is_subscribed_to(&stack.name);
         if is_due { describe_stack(state, stack, reported, now) } else { None }
     })

@@ -74,13 +74,13 @@ pub(crate) enum WebhookBody {
 /// HTTP request. Its URL, headers and body are secret.
 #[derive(Clone)]
 pub struct Request {
-    /// Method.
+    /// HTTP method of the request.
     pub method: String,
-    /// URL.
+    /// URL to which the request is sent.
     pub url: Url,
     /// Lowercase names, and their values.
     pub headers: Vec<(String, String)>,
-    /// Body.
+    /// Body of the request.
     pub body: String,
 }
 

@@ -66,8 +66,8 @@ impl Matrix {
     /// Sends a message to the rooms that have not accepted it yet. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. A room's refusal is no error if another room has accepted the
-    /// message, unless it is a test message.
+    /// When the message has to be sent again. A room's refusal is not an error if another room has accepted
+    /// the message, unless it is a test message.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,

@@ -40,7 +40,7 @@ struct Reply {
 /// Sends a message as a mail. `cluster` is the id of the cluster.
 ///
 /// # Errors
-/// When the server does not accept the mail. The permanent refusal of a recipient is no error if another
+/// When the server does not accept the mail. The permanent refusal of a recipient is not an error if another
 /// recipient is accepted, unless the message is a test message.
 pub async fn send_mail(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

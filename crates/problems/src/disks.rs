@@ -30,7 +30,7 @@ const TREND_HOURS: u64 = 24;
 pub struct Disk<'a> {
     /// Mount point.
     pub path: &'a str,
-    /// Size.
+    /// Total size of the file system.
     pub size: u64,
     /// Free space.
     pub available: u64,

@@ -195,7 +195,7 @@ impl Severity {
 /// Id of a problem: `KIND:NAME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProblemId<'a> {
-    /// Kind.
+    /// Kind of the problem.
     pub kind: Kind,
     /// Name of the object.
     pub name: &'a str,

@@ -88,7 +88,7 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
 pub fn find_node_problem(node: &Node) -> Option<Problem> {
     let problem = match node.state()? {
         NodeState::Ready => find_trouble(node)?,
-        // Users drain a node before they switch it off, so its absence is no problem.
+        // Users drain a node before they switch it off, so its absence is not a problem.
         _ if node.availability() == Some(Availability::Drained) => return None,
         // The node has just joined, and has not connected yet. If it does not connect soon, it becomes
         // `Down`, which is reported.

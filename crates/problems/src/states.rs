@@ -77,7 +77,7 @@ pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static
 }
 
 /// Returns the state of the stack's service that needs most attention. Problems that belong to the stack but
-/// to no service count, too, such as those of backups, certificates and Git deployments.
+/// to no service count, too, such as problems of backups, certificates and Git deployments.
 pub fn judge_stack<'a>(
     name: &str,
     services: impl Iterator<Item = &'a Service>,

@@ -194,7 +194,7 @@ async fn serve(socket: std::net::TcpStream, address: IpAddr, slot: ConnectionSlo
 }
 
 /// Performs the steps before the first request. Returns the stream of the connection's requests, and whether
-/// they use HTTP/2. Returns `None` if the connection is to be closed.
+/// they use HTTP/2. Returns `None` if the connection must be closed.
 async fn open(
     socket: std::net::TcpStream,
     mut address: IpAddr,

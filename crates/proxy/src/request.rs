@@ -99,8 +99,8 @@ async fn answer(
     let origin = headers::prepare(&mut head, record.client(), &routes.options)?;
     record.host = Some(origin.authority.clone());
     record.address = origin.address;
-    // `prepare` has removed the hop-by-hop headers. Those of a valid upgrade are restored before the route is
-    // selected, because rules may match on them.
+    // `prepare` has removed the hop-by-hop headers. The headers of a valid upgrade are restored before the
+    // route is selected, because rules may match on them.
     let upgrade = if let Some((protocol, pending)) = upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         head.headers.insert(header::UPGRADE, protocol);

@@ -139,7 +139,7 @@ impl fmt::Debug for Certificate {
 pub enum Challenge {
     /// HTTP-01: the token, and the text for it.
     Http(String, String),
-    /// TLS-ALPN-01.
+    /// TLS-ALPN-01: the certificate that answers the challenge.
     Tls(Certificate),
 }
 

@@ -86,7 +86,7 @@ impl fmt::Display for Unusable {
 /// Declarations in the labels of one service. All names are in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Declarations {
-    /// Routers.
+    /// Routers that the labels declare.
     pub routers: Vec<Router>,
     /// Routers that could not be read. They block the requests that they may be meant for. Their `receiver`
     /// contains the reason.

@@ -151,7 +151,7 @@ pub struct CommandRequest {
     pub id: String,
     /// Id of the container in which it runs.
     pub container: String,
-    /// Command.
+    /// Command to run, with its settings.
     pub command: ExecSpec,
     /// Log driver and its options.
     pub log: LogOptions,

@@ -19,7 +19,7 @@ pub use wharf_cluster::model::CgroupMode;
 /// CPU architecture, as far as seccomp profiles depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Arch {
-    /// x86-64.
+    /// 64-bit x86, also called x86-64.
     Amd64,
     /// 64-bit ARM.
     Arm64,

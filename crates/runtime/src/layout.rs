@@ -214,7 +214,7 @@ pub(crate) enum Request {
     /// Returns `Exited` once the container has exited.
     Wait,
     /// Attaches the client, and returns `Running`. The request comes with descriptors for output, error
-    /// output and optionally input. The fields are those of `api::AttachOptions`.
+    /// output and optionally input. The fields are the same as in `api::AttachOptions`.
     ///
     /// The client stays attached while the connection is open. It sends any byte over the connection to
     /// announce that it will detach. The container's input then stays open when the client leaves.

@@ -36,9 +36,9 @@ const MAX_PATH_BYTES: usize = 4096;
 pub enum Format {
     /// Lines of `NAME=VALUE`.
     Dotenv,
-    /// YAML.
+    /// The file is a YAML document.
     Yaml,
-    /// JSON.
+    /// The file is a JSON document.
     Json,
     /// Any bytes, encrypted as one value.
     Binary,
@@ -46,7 +46,7 @@ pub enum Format {
 
 /// Entry at the top of a file.
 pub struct Variable {
-    /// Name.
+    /// Name of the entry.
     pub name: String,
     /// Value, or `None` while it is encrypted.
     pub value: Option<String>,

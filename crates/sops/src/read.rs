@@ -58,7 +58,7 @@ fn list_dotenv_keys(metadata: &Map) -> BTreeMap<String, String> {
     keys.collect()
 }
 
-/// Parses YAML or JSON. Returns `None` if a document is no map, or none has the key `sops` at its top.
+/// Parses YAML or JSON. Returns `None` if a document is not a map, or none has the key `sops` at its top.
 pub(crate) fn parse_yaml(text: &str) -> Result<Option<Parsed>, Error> {
     let options = options! {
         emit_comments: false,

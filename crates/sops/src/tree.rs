@@ -16,7 +16,7 @@ pub(crate) struct Key {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Null,
-    /// String. It is no UTF-8 only in a binary file.
+    /// String, which is valid UTF-8 except in a binary file.
     Text(Vec<u8>),
     /// Value that YAML writes without quotes: a number, a boolean, a time, or a simple string.
     Plain(String),

@@ -50,7 +50,7 @@ fn format_leaf(value: &Value) -> Option<String> {
     }
 }
 
-/// Returns the members of a collection. Those of a list have no key.
+/// Returns the members of a collection. The members of a list have no key.
 fn list_members(value: &Value) -> Vec<(Option<&Key>, &Value)> {
     match value {
         Value::List(items) => items.iter().map(|item| (None, item)).collect(),

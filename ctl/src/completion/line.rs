@@ -107,7 +107,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses a word that is no option: a subcommand, or a positional argument.
+    /// Parses a word that is not an option: a subcommand, or a positional argument.
     fn parse_positional(&mut self, word: &'a str) {
         if self.positionals.is_empty()
             && let Some(command) = self.command.find_subcommand(word)

@@ -97,8 +97,8 @@ impl Table {
     }
 
     /// Returns the columns that fit into the terminal. Columns get their place in the order of their
-    /// priority, and narrow ones first among those with the same priority. A table that continues another one
-    /// keeps its columns as far as they fit.
+    /// priority, and narrow ones first among those with the same priority. A table that continues another
+    /// table keeps its columns as far as they fit.
     fn choose_layout(&self) -> Layout {
         let measure = |column: usize| {
             let texts = self.rows.iter().chain([&self.headers]).filter_map(|row| row.get(column));

@@ -42,7 +42,7 @@ pub struct Cell {
     pub heading: &'static str,
     /// True if only wide tables have the column.
     pub is_wide: bool,
-    /// Content.
+    /// Content of the cell.
     pub value: Value,
 }
 

@@ -8,7 +8,7 @@ use crate::v1::{Kind, RemoveFileRequest, StoredFile};
 use std::borrow::Cow;
 use wharf_cluster::model::FileKind;
 
-/// Secrets.
+/// Describes secrets as a kind of object.
 pub const SECRETS: Description = Description {
     remove: Some(|mut api, request| {
         Box::pin(async move {
@@ -19,7 +19,7 @@ pub const SECRETS: Description = Description {
     ..Description::new(Kind::Secret, "secret", "secrets", &["secret"])
 };
 
-/// Configs.
+/// Describes configs as a kind of object.
 pub const CONFIGS: Description = Description {
     remove: Some(|mut api, request| {
         Box::pin(async move {

@@ -7,7 +7,7 @@ use super::{
 use crate::v1::{Kind, Network, NetworkMember, NetworkPart, NetworkSpec, RemoveNetworkRequest};
 use std::borrow::Cow;
 
-/// Networks.
+/// Describes networks as a kind of object.
 pub const NETWORKS: Description = Description {
     has_details: true,
     remove: Some(|mut api, request| {

@@ -8,7 +8,7 @@ use crate::{
 use std::borrow::Cow;
 use wharf_cluster::{image_updates::Stage, model::RolloutState};
 
-/// Services.
+/// Describes services as a kind of object.
 pub const SERVICES: Description = Description {
     has_details: true,
     remove: Some(|mut api, request| {

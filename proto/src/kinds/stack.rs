@@ -4,7 +4,7 @@ use super::{Described, Description, Removal, Row, Value};
 use crate::v1::{Kind, RemoveStackRequest, Stack};
 use std::borrow::Cow;
 
-/// Stacks.
+/// Describes stacks as a kind of object.
 pub const STACKS: Description = Description {
     has_details: true,
     remove: Some(|mut api, request| {

@@ -7,7 +7,7 @@ use crate::{
 };
 use std::borrow::Cow;
 
-/// Tasks.
+/// Describes tasks as a kind of object.
 pub const TASKS: Description = Description {
     has_details: true,
     rm_refusal: Some(

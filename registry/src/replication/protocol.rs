@@ -22,7 +22,7 @@ pub(super) const PAGE_OBJECTS: usize = 20_000;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
-    /// Sender.
+    /// Standby that sends the request.
     pub(super) standby: RegistryReplica,
     /// Number of times that another replica has become the primary, as far as the standby knows. The primary
     /// rejects requests for another epoch than its own.

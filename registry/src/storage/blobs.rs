@@ -22,7 +22,7 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// Open blob, or a part of it.
 pub struct Blob {
-    /// Content.
+    /// Stream of the content.
     pub bytes: ByteStream<'static>,
     /// Range of the content in the blob.
     pub range: Range<u64>,

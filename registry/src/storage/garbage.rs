@@ -50,7 +50,7 @@ pub struct ExpiredTag {
     /// Name of the main stack. Its repositories have this name, optionally followed by `/`, `-` or `_` and
     /// more: `shop`, `shop/web` or `shop-web`.
     pub owner: String,
-    /// Tag.
+    /// Name of the tag.
     pub tag: String,
 }
 

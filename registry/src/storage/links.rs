@@ -84,7 +84,7 @@ impl Storage {
             let (is_usable, sweep_after) =
                 tokio::try_join!(self.is_usable(&linked_content), self.wait_for_sweep(repo))?;
             if !is_usable {
-                // If the condemned content is that of an older link, the next round can replace it with
+                // If the condemned content belongs to an older link, the next round can replace it with
                 // `content`.
                 let can_replace = linked_content != *content && dead_link == DeadLink::Replace;
                 if can_replace {

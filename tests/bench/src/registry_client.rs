@@ -20,7 +20,7 @@ pub struct Response {
     pub status: u16,
     /// Path in the `Location` header.
     pub location: Option<String>,
-    /// Body.
+    /// Body of the response.
     pub body: Vec<u8>,
 }
 

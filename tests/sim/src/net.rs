@@ -138,7 +138,8 @@ pub fn choose_round_trip(seed: u64) -> Micros {
 pub struct Net {
     /// Current quality.
     pub quality: NetworkQuality,
-    /// Delay of every packet because of the distance between the machines. It is no fault, so it never ends.
+    /// Delay of every packet because of the distance between the machines. It is not a fault, so it never
+    /// ends.
     pub distance_delay: Micros,
     /// Number of active faults that disconnect each direction of a link.
     disconnected: BTreeMap<(Machine, Machine), u32>,

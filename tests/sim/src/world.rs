@@ -25,11 +25,11 @@ use wharf_cluster::ids::TaskId;
 pub enum Event {
     /// A packet arrives.
     Packet {
-        /// Sender.
+        /// Machine that sent the packet.
         from: Machine,
-        /// Receiver.
+        /// Machine that receives the packet.
         to: Machine,
-        /// Content.
+        /// Content of the packet.
         packet: Packet,
     },
     /// A frame of a session reaches the other machine, unless it is lost.
@@ -38,7 +38,7 @@ pub enum Event {
         stream: u64,
         /// Direction of the stream.
         lane: Lane,
-        /// Content.
+        /// Content of the frame.
         frame: Frame,
     },
     /// The receiving process reads a frame.
@@ -47,7 +47,7 @@ pub enum Event {
         stream: u64,
         /// Direction of the stream.
         lane: Lane,
-        /// Content.
+        /// Content of the frame.
         frame: Frame,
     },
     /// Waiting frames of a lane are sent again.
@@ -63,7 +63,7 @@ pub enum Event {
         controller: usize,
         /// Incarnation in which it was scheduled. The event is ignored after a restart.
         incarnation: u64,
-        /// Content.
+        /// Event that the controller handles.
         event: ControllerEvent,
     },
     /// Event of an agent.
@@ -72,7 +72,7 @@ pub enum Event {
         node: usize,
         /// Incarnation in which it was scheduled. The event is ignored after a restart.
         incarnation: u64,
-        /// Content.
+        /// Event that the agent handles.
         event: NodeEvent,
     },
     /// A container ends by itself.
@@ -90,7 +90,7 @@ pub enum Event {
     Client {
         /// Index of the client.
         client: usize,
-        /// Content.
+        /// Event that the client handles.
         event: ClientEvent,
     },
     /// Take the next step of a move.

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 
 impl Trial {
     /// Applies the stack with the image `orders`. The program waits for `pause` after each order, and records
-    /// it in the file `log` of the witness. `settings` are those of the volume.
+    /// it in the file `log` of the witness. `settings` are the volume's settings.
     pub fn apply_orders(&self, stack: &str, image: &str, settings: &str, log: &str, pause: Duration) {
         let program = concat!(env!("CARGO_MANIFEST_DIR"), "/servers/orders.py");
         fs::copy(program, self.cluster.path("orders.py")).expect("copy the program");

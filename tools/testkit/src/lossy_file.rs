@@ -14,7 +14,7 @@ const SECTOR: u64 = 512;
 pub enum FailurePoint {
     /// Write, sync or change of the length.
     Change(u64),
-    /// Read.
+    /// Read with this number.
     Read(u64),
 }
 

@@ -39,7 +39,7 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
 
 /// Changes `first`, so that it has the effect of both updates.
 pub(super) fn add(first: &mut NetworkNews, next: NetworkNews) {
-    // If both updates mention a task, the entry of the later update replaces that of the earlier one.
+    // If both updates mention a task, the entry of the later update replaces the entry of the earlier update.
     let present = next.tasks.iter().chain(&next.starting_tasks).map(|task| &task.id);
     let replaced: HashSet<&String> = present.chain(&next.gone_tasks).collect();
     first.tasks.retain(|task| !replaced.contains(&task.id));

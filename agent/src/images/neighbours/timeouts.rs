@@ -67,7 +67,7 @@ impl UnreachableNodes {
         self.0.clear();
     }
 
-    /// Returns the nodes to skip, or `None` if all nodes are to be skipped because a firewall is assumed.
+    /// Returns the nodes to skip, or `None` if all nodes must be skipped because a firewall is assumed.
     pub(super) fn list(&mut self, now: Instant) -> Option<Vec<String>> {
         self.0.retain(|_, since| now < *since + UNREACHABLE_RETRY_DELAY);
         (self.0.len() < FIREWALL_THRESHOLD).then(|| self.0.keys().cloned().collect())

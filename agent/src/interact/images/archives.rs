@@ -100,7 +100,7 @@ impl Action<'_> {
         let stored = client.receive_input(|mut archive| {
             tokio::task::spawn_blocking(move || io::copy(&mut archive, &mut File::create(file_path)?))
         });
-        // The three errors are those of the client's connection, of the blocking thread, and of writing the
+        // The three errors come from the client's connection, from the blocking thread, and from writing the
         // file.
         stored.await?.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
         let images = self.builder.images();

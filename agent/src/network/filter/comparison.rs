@@ -63,7 +63,7 @@ fn list_entries(listing: &str) -> BTreeSet<String> {
     entries
 }
 
-/// Returns whether a header, such as `set reached`, is that of the set in which the kernel records the tasks
+/// Returns whether a header, such as `set reached`, belongs to the set in which the kernel records the tasks
 /// that packets have reached. Its content is not compared. The name of its IPv6 variant ends with `6`.
 fn is_filled_by_packets(header: &str) -> bool {
     header.trim_end_matches('6').strip_prefix("set ") == Some(REACHED_SET)

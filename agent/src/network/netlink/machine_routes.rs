@@ -15,7 +15,7 @@ use crate::network::address::Subnet;
 /// IPv4 route in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MachineRoute {
-    /// Destination.
+    /// Destination of the route.
     pub subnet: Subnet,
     /// True if it uses a link of the agent.
     pub is_own: bool,

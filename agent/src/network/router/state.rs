@@ -208,7 +208,7 @@ impl State {
         self.list_former_tasks(&healthy_before, &starting_before)
     }
 
-    /// Compares the healthy and the starting tasks before an update with those of the current view.
+    /// Compares the healthy and the starting tasks before an update with the tasks of the current view.
     fn list_former_tasks(
         &self,
         healthy_before: &OrdMap<TaskId, TaskEndpoint>,

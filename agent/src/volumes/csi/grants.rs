@@ -1,8 +1,8 @@
 //! Records which tasks the leader has allowed to use a mounted CSI volume.
 //!
-//! An existing mount is no permission: the leader may have given the volume to another node while this node
-//! was partitioned. The files are on a tmpfs, so they survive a restart of the agent, but a reboot removes
-//! them together with the mounts.
+//! An existing mount does not prove permission: the leader may have given the volume to another node while
+//! this node was partitioned. The files are on a tmpfs, so they survive a restart of the agent, but a reboot
+//! removes them together with the mounts.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -180,7 +180,7 @@ fn has_content(file: &FileHandle, content: &Content) -> io::Result<bool> {
     }
 }
 
-/// Sets an owner by calling `change`, a variant of `chown`. It is no error if the user namespace of a
+/// Sets an owner by calling `change`, a variant of `chown`. It is not an error if the user namespace of a
 /// rootless agent does not have that owner.
 fn set_owner(
     change: impl FnOnce(Option<u32>, Option<u32>) -> io::Result<()>,
@@ -264,7 +264,7 @@ impl Merge<'_> {
         if !is_protected && self.is_untouched(path, &file)? {
             return self.unlink(path, &file);
         }
-        // A directory that has to stay, usually because it still has files, is no conflict itself.
+        // A directory that has to stay, usually because it still has files, is not itself a conflict.
         if file.metadata().is_dir() {
             return Ok(());
         }

@@ -136,7 +136,7 @@ impl Plugin {
             .map(drop)
     }
 
-    /// Removes a volume. It is no error if the volume does not exist.
+    /// Removes a volume. It is not an error if the volume does not exist.
     pub(super) async fn remove_if_present(&self, name: &str) -> Result<(), PluginError> {
         let Err(error) = self.call("VolumeDriver.Remove", Some(json!({ "Name": name })), SHORT_TIMEOUT).await
         else {

@@ -15,14 +15,14 @@ const SUBVOLUME_INODE: u64 = 256;
 /// Flag of a limit for all data to which a group refers, also if other subvolumes share it.
 const MAX_REFERENCED: u64 = 1;
 
-/// `btrfs_ioctl_vol_args`.
+/// The kernel's struct `btrfs_ioctl_vol_args`.
 #[repr(C)]
 struct NewSubvolume {
     source: i64,
     name: [u8; 4088],
 }
 
-/// `btrfs_ioctl_qgroup_limit_args`.
+/// The kernel's struct `btrfs_ioctl_qgroup_limit_args`.
 #[repr(C)]
 #[derive(Default)]
 struct GroupLimit {

@@ -87,7 +87,7 @@ pub(super) fn assign(directory: &File) -> io::Result<()> {
         let mut quota = Quota::default();
         // SAFETY: the quota has the layout that this command writes.
         match unsafe { control_quota(directory, GET_QUOTA, project, &mut quota) } {
-            // This id is in use: try another one.
+            // This id is in use: try another id.
             Ok(()) if quota.used_inodes > 0 || quota.max_blocks > 0 => {}
             Ok(()) => break project,
             // XFS has no record of an unused project.

@@ -116,8 +116,8 @@ impl WriterLink {
         Ok(self.link.insert(link))
     }
 
-    /// Closes the link. This is necessary after an error, because a late answer would look like that of the
-    /// next request.
+    /// Closes the link. This is necessary after an error, because a late answer would look like the answer to
+    /// the next request.
     pub(super) fn close(&mut self) {
         self.link = None;
     }

@@ -255,7 +255,7 @@ impl Placement<'_> {
     pub(super) fn begin_detach(self, name: &str) -> io::Result<TreeCopy> {
         let target = self.create_scratch(name)?.join("_data");
         // A limit only works if the directory is prepared for it while it is empty. A disk without quotas is
-        // no error here: the volume's next task reports that.
+        // not an error here: the volume's next task reports that.
         if self.size_limits.contains_key(name)
             && let Err(QuotaError::Io(error)) = quota::create_directory(&target)
         {

@@ -131,7 +131,7 @@ struct RoundPlan {
 }
 
 /// Deletes all snapshots except the one that the standby has offered, and plans the round. `transaction` is
-/// that of the offered snapshot, if it is known. Blocks.
+/// the transaction of the offered snapshot, if it is known. Blocks.
 fn prepare_round(store: &Store, offer: String, transaction: Option<u64>) -> io::Result<RoundPlan> {
     let base = store.has_snapshot(&offer).then_some(offer);
     store.keep_only(base.as_deref())?;

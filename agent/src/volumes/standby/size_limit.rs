@@ -87,8 +87,8 @@ impl SizeLimit {
             // This fails if a scan is running already.
             let _ = run("btrfs", &["quota", "rescan"], &[live]);
         }
-        // Older kernels keep the empty group of each deleted snapshot, so empty groups are destroyed. That of
-        // `live` has to stay, because it carries the limit.
+        // Older kernels keep the empty group of each deleted snapshot, so empty groups are destroyed. The
+        // group of `live` has to stay, because it carries the limit.
         let live_group = format!("0/{}", run("btrfs", &["inspect-internal", "rootid"], &[live])?.trim());
         for line in String::from_utf8_lossy(&groups.stdout).lines() {
             // A line begins with the group's id and its number of referenced bytes, such as `0/257 0`.

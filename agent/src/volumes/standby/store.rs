@@ -153,7 +153,7 @@ impl Store {
         Store { directory, device: Mutex::default(), limit: Mutex::default() }
     }
 
-    /// Returns the directory of the unit, which is on the same file system as those of the volumes.
+    /// Returns the directory of the unit, which is on the same file system as the directories of the volumes.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }

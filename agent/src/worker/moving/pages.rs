@@ -177,11 +177,11 @@ impl PageMap {
         }
     }
 
-    /// Writes those of this map's `pages` to `out` that differ from the `earlier` ones at the same address.
+    /// Writes each of this map's `pages` to `out` if it differs from the `earlier` page at the same address.
     /// Returns the entries of the incremental map.
     ///
-    /// `pages` consists of *runs*, slices whose boundaries are unrelated to those of the ranges. So the
-    /// memory is handled in *pieces*. A piece ends at the nearest boundary: of a range of this map, of a
+    /// `pages` consists of *runs*, slices whose boundaries are unrelated to the boundaries of the ranges. So
+    /// the memory is handled in *pieces*. A piece ends at the nearest boundary: of a range of this map, of a
     /// range of the earlier map, or of a run.
     fn write_changes(
         &self,

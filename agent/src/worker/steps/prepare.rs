@@ -181,7 +181,7 @@ impl Runner {
         // A task can be prepared in advance, while the slot's previous task still runs. Some volumes do not
         // allow that, so the task is reported as ready without a `PreparedContainer`, and `start` sends it
         // back here:
-        // * A plugin may attach a volume to only one node, and the previous task may be on another one.
+        // * A plugin may attach a volume to only one node, and the previous task may be on another node.
         // * A volume with a standby may only be used on the node that is its writer at present.
         // * The new files of a project directory must not reach the previous task.
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();

@@ -87,7 +87,8 @@ impl VolumeInventory {
 struct Removals {
     /// Volumes for which nothing remains to be done.
     finished: Vec<String>,
-    /// Those of them that no longer exist. A volume stays if another move than the given one has created it.
+    /// The `finished` volumes that no longer exist. A volume stays if it was created by a move other than the
+    /// given move.
     missing: Vec<String>,
 }
 

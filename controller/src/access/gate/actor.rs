@@ -26,7 +26,7 @@ pub struct Actor {
     pub name: Arc<str>,
     /// Id of the account; `None` for an admin's certificate, and for the containers that it has created.
     pub account: Option<Arc<str>>,
-    /// Roles.
+    /// Roles that the actor has.
     pub rights: Rights,
     /// Address from which the call came.
     pub address: IpAddr,

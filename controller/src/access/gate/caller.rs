@@ -204,7 +204,7 @@ impl Caller {
     /// Returns whether another controller forwarded this request.
     #[must_use]
     pub fn is_forwarded(&self) -> bool {
-        // Delegated calls and those of an `OwnEndpoint` also name an original caller, but have no peer.
+        // Delegated calls and the calls of an `OwnEndpoint` also name an original caller, but have no peer.
         self.forwarded.is_some() && self.peer.is_some()
     }
 

@@ -82,7 +82,7 @@ struct ServiceChange {
     template_version: u64,
     /// Newest task of the service before the request, if it had any. Tasks with higher ids are new.
     last_old_task: Option<TaskId>,
-    /// The new tasks. A task whose span has ended stays as `None`, so that it does not get another one.
+    /// The new tasks. A task whose span has ended stays as `None`, so that it does not get a second span.
     tasks: BTreeMap<TaskId, Option<TaskStart>>,
 }
 
@@ -182,7 +182,7 @@ impl ServiceChange {
                 Span { end: now, error: error.clone(), ..task.span },
             ]);
         }
-        // Without an error of its own, the service shows that of its last failed task.
+        // Without an error of its own, the service shows the error of its last failed task.
         let task_error = self.span.error.take();
         ended.push(Span { error: error.or(task_error), ..self.span.clone() });
     }

@@ -49,8 +49,8 @@ impl View for v1::Controller {
 
 /// Returns all controllers. Only the leader knows the log indexes and reachability of all others.
 ///
-/// Most fields have two sources: this controller knows its own values, and takes those of another controller
-/// from Raft or from the latest status report that it has received from it.
+/// Most fields have two sources: this controller knows its own values, and takes the values of another
+/// controller from Raft or from the latest status report that it has received from it.
 pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
     let raft_status = core.raft.status().borrow().clone();
     let peer_infos = core.peers.infos();

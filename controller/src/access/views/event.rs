@@ -28,7 +28,7 @@ impl View for v1::Event {
             .map(|event| (SortKey::from_number(event.sequence), event))
     }
 
-    /// A non-admin user sees the events of nodes and controllers, and those of objects that the user may
+    /// A non-admin user sees the events of nodes and controllers, and the events of objects that the user may
     /// read.
     ///
     /// `self.stack` is the stack that owned the object at the time of the event. It is empty if the object's

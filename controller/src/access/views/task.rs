@@ -22,7 +22,7 @@ use wharf_proto::v1;
 
 impl View for v1::Task {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        // Only the tasks that the request can select are visited: those with its ids, or those of its
+        // Only the tasks that the request can select are visited: the tasks with its ids, or the tasks of its
         // services.
         let tasks: Box<dyn Iterator<Item = _>> = match (filter.parse_ids(), &filter.service) {
             (Some(ids), _) => Box::new(ids.into_iter().filter_map(|id| state.task(id))),

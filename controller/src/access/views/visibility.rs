@@ -63,7 +63,7 @@ pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: 
         MASK.clone_into(value);
     }
     if let Some(logging) = &mut container.logging {
-        // The function for the options of volumes also serves for those of a logging driver.
+        // The function for the options of volumes also masks the options of a logging driver.
         mask_volume_options(&mut logging.options);
     }
     if let Some(lifecycle) = &mut container.lifecycle {

@@ -177,7 +177,7 @@ impl PublicConsole {
         let is_cross_origin = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
         match (&method, uri.path()) {
-            // Forges are no browsers and send no `Origin`, so webhooks come before the CSRF check.
+            // Forges are not browsers and send no `Origin`, so webhooks come before the CSRF check.
             (&Method::POST, path) if path.starts_with(webhooks::PATH) => {
                 match self.open_webhooks.try_acquire() {
                     Ok(_permit) => webhooks::answer(&self.core, ip, request).await,

@@ -136,7 +136,7 @@ impl Reader {
             merge::merge(log_groups, client).await;
             self.follow(target, tasks, changes, client).await;
         } else {
-            // Each task forms a group of its own, so that its lines are sorted among those of all other
+            // Each task forms a group of its own, so that its lines are sorted among the lines of all other
             // tasks.
             log_groups.extend(
                 tasks.into_iter().map(|task| vec![self.open_log(task, select_lines(&self.request, task))]),

@@ -1,9 +1,9 @@
 //! Serves a connection of Docker's API with the permissions of its client.
 //!
 //! An `Engine` (crate `wharf-engine`) translates Docker's requests into calls of this controller's gRPC API.
-//! It makes no decisions about access: it calls in the client's name, and its calls are authorized like those
-//! of `wharf`. But an engine remembers events, exec commands and builds, so each non-admin client gets an
-//! engine of its own, which is dropped when it is idle.
+//! It makes no decisions about access: it calls in the client's name, and its calls are authorized like the
+//! calls of `wharf`. But an engine remembers events, exec commands and builds, so each non-admin client gets
+//! an engine of its own, which is dropped when it is idle.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -65,7 +65,7 @@ fn add_waiting_tasks(page: &mut Page, labels: &Labels, state: &State, service: &
     page.add("wharf_service_waiting_tasks", "Tasks that do not run yet.", labels, waiting.len());
     page.add("wharf_service_waiting_seconds", "Age of the oldest of them.", labels, to_seconds(age, 1e3));
     let unplaced = waiting.iter().filter(|task| task.node.is_none()).count();
-    // The scheduler records a reason for each template version. That of the newest version is shown.
+    // The scheduler records a reason for each template version. The reason for the newest version is shown.
     if let Some((_, reason)) = service.unplaced.get_max()
         && unplaced > 0
     {

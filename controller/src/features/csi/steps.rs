@@ -169,7 +169,7 @@ async fn make_call(
     }
     let now = core.proposer.now();
     let recorded = change_csi_record(core, &name, |_, csi| {
-        // The result is dropped if the volume was replaced by another one of the same name meanwhile.
+        // The result is dropped if the volume was replaced by another volume of the same name meanwhile.
         if csi.identity == planned.identity {
             call.record_result(csi, &result, now);
         }

@@ -1,5 +1,5 @@
 //! Reads and changes the settings of `wharf image updates`. They apply to the services that get automatic
-//! image updates because of their labels, such as those of Watchtower. Requests name each setting like its
+//! image updates because of their labels, such as Watchtower's labels. Requests name each setting like its
 //! command-line option.
 
 use std::collections::BTreeMap;

@@ -86,7 +86,7 @@ impl KeyCache {
     async fn fetch_keys(&self) -> Result<Arc<KeySet>, ProviderError> {
         let called = Instant::now();
         let mut fetches = self.fetches.lock().await;
-        // While this call waited for the lock, another one may have made a fetch that is new enough.
+        // While this call waited for the lock, another call may have made a fetch that is new enough.
         if let Some((_, result)) = fetches.last.as_ref().filter(|(started, _)| *started >= called) {
             return result.clone();
         }

@@ -53,8 +53,8 @@ pub(super) async fn check_token(core: &Core, text: &str, attempt: &mut Attempt) 
     })
 }
 
-/// Checks a code and removes it from its account. `key_hash` identifies the key that is to get the
-/// certificate.
+/// Checks a code and removes it from its account. `key_hash` identifies the key for which the certificate
+/// will be issued.
 pub(super) async fn redeem_code(
     core: &Core,
     text: &str,

@@ -123,7 +123,7 @@ fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)>
     if let Some(task) = state.task(id) {
         return if task.is_final() { Some((id, task.node?)) } else { None };
     }
-    // A rollback may have removed the failed task, such as that of a migration. The rollout remembers its
+    // A rollback may have removed the failed task, such as the task of a migration. The rollout remembers its
     // node.
     state.services_of(&problem.stack).find_map(|service| match service.rollout.as_ref()?.cause {
         Some(RollbackCause::Task(task, node)) if task == id => Some((id, node)),

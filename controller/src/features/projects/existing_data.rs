@@ -33,8 +33,8 @@ impl<'a> Staging<'a> {
     /// 4. The source is only a part of a volume, or a global service needs it on several nodes: error.
     /// 5. Otherwise, a one-time upload is planned.
     ///
-    /// `data` is the offer that reports the data. It has the same source as `bind`, but may be that of
-    /// another service.
+    /// `data` is the offer that reports the data. It has the same source as `bind`, but may belong to another
+    /// service.
     pub(super) fn check_data(
         &mut self,
         spec: &v1::StackSpec,

@@ -80,7 +80,7 @@ impl<'a> Staging<'a> {
             if has_explicit_meaning(bind.offer) {
                 separated.excluded.push(bind);
             } else if let Some(shared_path) = find_node_path(&bind, &node_paths, &directories) {
-                // The path that is known for this mount takes precedence over that of other mounts of the
+                // The path that is known for this mount takes precedence over the path of other mounts of the
                 // source.
                 let path = past.find_known_path(bind.offer, &bind.path).map_or(shared_path, str::to_owned);
                 separated.excluded.push(OfferedBind { path, ..bind });

@@ -90,7 +90,7 @@ fn find_volume(arrangement: &Arrangement, source: &str) -> Option<String> {
     arrangement.find_mount(source).map(|mount| mount.volume)
 }
 
-/// Adds the files of each source to the listings of its parents in the same volume, for example those of
+/// Adds the files of each source to the listings of its parents in the same volume, for example the files of
 /// `./app/uploads` to the listing of `./app`. The client leaves them out of the parent's listing if they look
 /// like data, and the node would then delete them as removed files.
 fn add_inner_files(contents: &mut BTreeMap<String, SourceContent<'_>>, arrangement: &Arrangement) {

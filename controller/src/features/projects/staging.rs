@@ -502,7 +502,7 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Returns the files that a service has now for a source. If it has none, returns those of another
+    /// Returns the files that a service has now for a source. If it has none, returns the files of another
     /// service of the stack.
     pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<PreviousFiles<'a>> {
         let services = self.previous.get(source)?;

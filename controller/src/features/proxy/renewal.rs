@@ -1,9 +1,9 @@
 //! Loop of the leader that gets and renews the TLS certificates of routes.
 //!
 //! Each pass compares the certificates that the routes need with the stored certificates. It removes obsolete
-//! certificates, signs those of the cluster's own CA at once, and starts a background job for each ACME
-//! certificate. A job either orders a certificate that is due, or asks the CA when to renew it (ACME Renewal
-//! Information, RFC 9773). Jobs are aborted when the loop ends, and the next leader repeats them.
+//! certificates, signs the certificates of the cluster's own CA at once, and starts a background job for each
+//! ACME certificate. A job either orders a certificate that is due, or asks the CA when to renew it (ACME
+//! Renewal Information, RFC 9773). Jobs are aborted when the loop ends, and the next leader repeats them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -200,7 +200,7 @@ impl AcmeJobs {
 
     /// Returns whether it is time to ask the CA about the renewal of a certificate.
     fn is_question_due(&self, stored: &SiteCertificate) -> bool {
-        // After a failure, the due time is that of the next retry, and advice must not replace it.
+        // After a failure, the due time is the time of the next retry, and advice must not replace it.
         if stored.failures > 0 {
             return false;
         }

@@ -121,8 +121,8 @@ pub(super) fn change(
     for (name, value) in changes {
         let is_part_of_provider =
             matches!(name.as_str(), "dns-provider" | "dns-url" | "dns-credentials-file");
-        // Options that belong together are handled before and after this loop: those of the DNS provider, and
-        // those of ACME's External Account Binding (`eab-`).
+        // Options that belong together are handled before and after this loop: the options of the DNS
+        // provider, and the options of ACME's External Account Binding (`eab-`).
         let is_handled_elsewhere =
             name.starts_with("eab-") || (is_part_of_provider && changes.contains_key("dns-provider"));
         if !is_handled_elsewhere {

@@ -71,7 +71,7 @@ pub(super) struct Builder<'a> {
 /// Result of a build, or of an earlier build with the same inputs.
 struct BuiltImage {
     inputs_digest: String,
-    /// `NAME@DIGEST`.
+    /// Pinned name of the image, as `NAME@DIGEST`.
     image: String,
 }
 

@@ -1,7 +1,8 @@
 //! Deploys one commit of a Git source to its stack. An attempt has these steps:
 //!
 //! 1. Download the commit, load its Compose files, and build its images.
-//! 2. Stop if the *fingerprint* (a digest of the resulting spec) is the same as that of the running commit.
+//! 2. Stop if the *fingerprint* (a digest of the resulting spec) equals the fingerprint of the running
+//!    commit.
 //! 3. Pin the images to digests, and make the plan. Stop if the plan needs an approval that it lacks.
 //! 4. Apply the stack, with the permissions of the source's author.
 //!

@@ -88,7 +88,7 @@ impl AgentJob {
 
     /// Has the agent take a step, and returns its reply.
     pub(super) async fn run(&mut self, step: Step) -> Result<VolumeReply> {
-        // A service's command shows no progress, and the agent limits its time. So silence is no failure
+        // A service's command shows no progress, and the agent limits its time. So silence is not a failure
         // there.
         let has_timeout = self.reports_progress && !matches!(step, Step::RunCommand(_));
         self.send(step).await?;

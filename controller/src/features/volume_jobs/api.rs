@@ -326,8 +326,8 @@ fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the volumes of a request with their settings. The backup policy is the first of: that of the
-/// request, that of the volume whose backups are read (`source`), and the volume's own.
+/// Returns the volumes of a request with their settings. The backup policy is the first of: the policy of the
+/// request, the policy of the volume whose backups are read (`source`), and the volume's own policy.
 fn find_volumes(
     call: &Call,
     sessions: &Sessions,

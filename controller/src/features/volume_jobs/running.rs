@@ -160,7 +160,7 @@ impl RunningJob {
     pub(super) fn record_progress(&self, volume: &str, progress: StepProgress) {
         let mut status = self.status.lock();
         status.progress.insert(volume.to_owned(), progress);
-        // Waiting for restic's lock on the repository is no progress.
+        // Waiting for restic's lock on the repository does not count as progress.
         if !progress.waits_for_lock {
             status.advanced = crate::base::clock::now().0;
         }

@@ -80,7 +80,7 @@ impl Uploader {
 }
 
 /// Fails unless a node sees the same directory as the client, which shows that both run on one machine. The
-/// agent's job needs a volume name, so `name` is that of any volume of the client's stack.
+/// agent's job needs a volume name, so `name` is the name of any volume of the client's stack.
 pub(crate) async fn check_directory(
     sessions: &Sessions,
     node: &Node,

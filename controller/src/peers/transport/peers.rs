@@ -137,8 +137,8 @@ impl Peers {
     /// Called when the stream from `peer` has ended. If `peer` is the leader and a new connection to it
     /// fails, this tells Raft that the leader is gone, so that an election starts early.
     ///
-    /// The ended stream alone is no proof: the streams of a running leader end at all followers when its
-    /// certificate expires or the CA changes.
+    /// The ended stream alone does not prove that: the streams of a running leader end at all followers when
+    /// its certificate expires or the CA changes.
     async fn report_lost_leader(&self, peer: u64) {
         let Some(raft) = self.raft.get() else { return };
         let is_leader = raft.status().borrow().leader == Some(peer);

@@ -60,7 +60,7 @@ impl<S: StateMachine> RestoreJob<S> {
     pub fn run(self, store: &dyn Store) -> RestoreResult<S> {
         let index = self.record.index;
         let result = match read_snapshot(store, &self.record, self.decode) {
-            // The outer result is that of the store, and the inner one that of the state machine's decoder.
+            // The outer result comes from the store, and the inner result from the state machine's decoder.
             Ok(Ok(state)) => Ok(state),
             Ok(Err(source)) => Err(CoreError::Restore { index, source }),
             Err(error) => Err(error.into()),

@@ -1,8 +1,8 @@
 //! Shortens the time without a leader, in two ways:
 //!
 //! * An election starts early when the connection from the leader has ended. The kernel closes the
-//!   connections of a process that has ended, but not those of a slow process. So unlike a shorter timeout,
-//!   this causes no needless elections on a busy machine.
+//!   connections of a process that has ended, but not the connections of a slow process. So unlike a shorter
+//!   timeout, this causes no needless elections on a busy machine.
 //! * Of two simultaneous candidates, the one with the higher id withdraws, which avoids a split vote.
 
 use ::raft::{INVALID_ID, StateRole, eraftpb::Message};

@@ -120,9 +120,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
     }
 
-    /// Transfers leadership, because this leader is to be removed or demoted. The reply is always an error:
-    /// after a successful transfer it is `NotLeader`, so that the caller repeats its request at the new
-    /// leader.
+    /// Transfers leadership, because the requested change removes or demotes this leader. The reply is always
+    /// an error: after a successful transfer it is `NotLeader`, so that the caller repeats its request at the
+    /// new leader.
     fn transfer_before_leaving(&mut self, reply: Reply<Result<Members, ChangeError>>) {
         let Some(successor) = self.find_best_successor() else {
             reply(Err(ChangeError::Refused(

@@ -99,7 +99,7 @@ impl Reads {
     }
 
     /// Returns whether a round should start now. If no round is in progress, one starts as soon as a read
-    /// waits. If a round is in progress, another one starts:
+    /// waits. If a round is in progress, another round starts:
     ///
     /// * at once if the leader has changed;
     /// * after one tick if new reads wait (the delay lets many of them share the next round);

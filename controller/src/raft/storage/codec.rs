@@ -15,7 +15,7 @@ use super::{LogPosition, SnapshotRecord, StoreError};
 pub struct EncodedEntry {
     /// Log index.
     pub index: u64,
-    /// Term.
+    /// Raft term of the entry.
     pub term: u64,
     /// Checksum and encoded entry.
     pub bytes: Vec<u8>,

@@ -152,7 +152,7 @@ impl Walk<'_> {
         for child in fs::read_dir(directory).map_err(read_error(directory))? {
             let child = child.map_err(read_error(directory))?.path();
             let Some(base) = child.file_name().and_then(|base| base.to_str()) else {
-                // The name is not UTF-8. That is no error in an excluded directory, where the file is not
+                // The name is not UTF-8. That is not an error in an excluded directory, where the file is not
                 // sent.
                 if is_directory_excluded {
                     continue;

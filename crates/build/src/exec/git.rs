@@ -132,7 +132,7 @@ impl Repository {
     }
 
     /// Downloads and checks out the commit, and updates `self.commit`. Returns the ID that the reference
-    /// points to directly: that of an annotated tag, or else that of the commit.
+    /// points to directly: the ID of an annotated tag, or else the ID of the commit.
     async fn download(&mut self, directory: &Path) -> Result<String, GitError> {
         let repository = Some(directory);
         // Commit IDs with 64 digits are SHA-256 digests.

@@ -181,7 +181,7 @@ impl Builder {
 }
 
 /// Passes on the events of the build for one platform. It adds the platform to names and notes, and renumbers
-/// the steps so that they do not collide with those of other platforms.
+/// the steps so that they do not collide with the steps of other platforms.
 struct PlatformEvents {
     platform: String,
     /// Position of the platform, counted from 0.

@@ -99,7 +99,7 @@ impl<'a> Loader<'a> {
     /// If the cluster would reject the stack, or a file cannot be read.
     pub fn convert(&self, input: &LoadInput, mut loaded: Loaded) -> Result<Stack> {
         let relative_mounts = std::mem::take(&mut loaded.relative_mounts);
-        // So far, only the Compose parser has read files. The next line also reads those of secrets and
+        // So far, only the Compose parser has read files. The next line also reads the files of secrets and
         // configs.
         let texts = self.used.borrow().clone();
         let mut stack = Stack::convert(loaded, &|path, kind| self.read_stored_file(path, kind))?;

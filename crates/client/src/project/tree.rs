@@ -51,7 +51,7 @@ pub enum TreeEntry {
         /// Size in bytes.
         size: u64,
     },
-    /// Directory.
+    /// The entry is a directory.
     Directory {
         /// Unix permission bits.
         mode: u32,

@@ -62,7 +62,7 @@ impl Upload {
     /// Lists the data of all uploads of a plan. It leaves out sockets, pipes, devices and `.git`. Blocks.
     ///
     /// # Errors
-    /// If an upload is no source of a mount in `spec`, or a directory cannot be read.
+    /// If an upload is not the source of a mount in `spec`, or a directory cannot be read.
     pub fn list_all(spec: &StackSpec, uploads: &[PlannedUpload]) -> Result<Vec<Upload>> {
         let mut roots = Vec::new();
         for planned in uploads {

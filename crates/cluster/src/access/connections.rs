@@ -32,8 +32,8 @@ const SPECIAL_NETWORKS: [([u8; 4], u32); 11] = [
 /// Addresses to which the name of an allowed server may resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// Public addresses, except those of the cluster's machines. Wildcard permits allow only these, because a
-    /// wildcard also matches names whose DNS records the user controls.
+    /// Public addresses, except the addresses of the cluster's machines. Wildcard permits allow only these,
+    /// because a wildcard also matches names whose DNS records the user controls.
     Public,
     /// All addresses.
     Any,

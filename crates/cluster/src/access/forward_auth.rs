@@ -30,7 +30,7 @@ pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str)
         return false;
     }
     let stack = find_service_owner(&container.name, &container.spec);
-    // A container that was created at a node's socket has the suffix `@NODE`, which is no part of its host
+    // A container that was created at a node's socket has the suffix `@NODE`, which is not part of its host
     // name.
     let name = local_name(new_name);
     let names = list_host_names(name, name, stack);

@@ -31,9 +31,9 @@ use std::{
 /// Object that containers use by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
-    /// Volume.
+    /// Volume with this name.
     Volume(&'a str),
-    /// Network.
+    /// Network with this name.
     Network(&'a str),
     /// Secret or config.
     File(FileKind, &'a str),

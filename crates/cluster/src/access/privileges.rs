@@ -276,7 +276,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
             .filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))
             .map(|name| Privilege::new("capability", name)),
     );
-    // In the node's network namespace, the parameters are those of the node, so none counts as safe.
+    // In the node's network namespace, the parameters belong to the node, so none counts as safe.
     let is_safe =
         |name: &&String| SAFE_SYSCTLS.contains(&name.as_str()) && *network_mode != NetworkMode::Host;
     found.extend(sysctls.keys().filter(|name| !is_safe(name)).map(|name| Privilege::new("sysctl", name)));
@@ -348,8 +348,8 @@ fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     }
 }
 
-/// Returns the reserved ports that a published port or range includes: those below 1024, and those of Wharf
-/// itself.
+/// Returns the reserved ports that a published port or range includes: the ports below 1024, and Wharf's own
+/// ports.
 fn list_reserved_ports(port: &Port) -> impl Iterator<Item = u16> {
     let range = port.published.map(Into::into).or(port.published_range);
     let is_reserved = |number: &u16| (1..1024).contains(number) || OWN_PORTS.contains(number);

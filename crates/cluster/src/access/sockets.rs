@@ -1,6 +1,6 @@
 //! Decides what a container may do through the cluster's Docker socket, if it mounts that socket.
 //!
-//! The container acts with the current roles of one account, normally that of its creator, which the spec
+//! The container acts with the current roles of one account, normally its creator's account, which the spec
 //! stores as `socket_account`. A label can limit the highest role, for example to `view` for a monitoring
 //! tool.
 
@@ -47,7 +47,7 @@ pub enum SocketUpdate {
     Partial,
 }
 
-/// Sets the account whose rights a new spec has through the socket. `account` and `rights` are those of the
+/// Sets the account whose rights a new spec has through the socket. `account` and `rights` belong to the
 /// caller; `account` is `None` for an admin's certificate.
 ///
 /// The account of the `previous` spec stays if the caller has at least its rights. This has two purposes: a

@@ -45,7 +45,7 @@ impl CommandTime {
 pub struct BackupCommand {
     /// Service of the task.
     pub service: ServiceId,
-    /// Task.
+    /// Task in whose container the command runs.
     pub task: TaskId,
     /// Line for the shell.
     pub command: String,

@@ -1,7 +1,7 @@
 //! Decides which backups of a volume are deleted after a new one.
 //!
-//! The rules are those of `restic forget`: `daily: 7` keeps the newest backup of each of the last seven days
-//! that have a backup. A backup stays if any rule keeps it.
+//! The rules are the same as in `restic forget`: `daily: 7` keeps the newest backup of each of the last seven
+//! days that have a backup. A backup stays if any rule keeps it.
 
 use super::StoredBackup;
 use crate::{ids::Timestamp, model::BackupPolicy};

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// New task that an orchestrator requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewTask {
-    /// Service.
+    /// Service to which the task belongs.
     pub service: ServiceId,
     /// Slot to fill.
     pub slot: Slot,

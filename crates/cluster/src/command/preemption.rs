@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Tasks that stop on a node, so that tasks with a higher priority fit there. (Since feature level 6.)
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Preemption {
-    /// Node.
+    /// Node on which the tasks stop.
     pub node: NodeId,
     /// Tasks without a node that need the capacity.
     pub tasks: Vec<TaskId>,

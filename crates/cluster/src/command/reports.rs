@@ -11,7 +11,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 /// Directory of a node that a task uses through a bind mount, reported by an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryReport {
-    /// Task.
+    /// Task that uses the directory.
     pub task: TaskId,
     /// Path on the node.
     pub path: Arc<str>,
@@ -23,7 +23,7 @@ pub struct DirectoryReport {
 /// State of a task, reported by an agent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskReport {
-    /// Task.
+    /// Task that the report is about.
     pub task: TaskId,
     /// Node of the agent. Reports from other nodes than the task's are ignored.
     pub node: NodeId,

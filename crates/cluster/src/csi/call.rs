@@ -29,7 +29,7 @@ pub struct Call {
     pub plugin: Option<(TaskId, u32)>,
     /// Name under which the volume or snapshot is requested from the driver.
     pub key: String,
-    /// Id that the driver has given to the volume or snapshot; empty if it is to be created.
+    /// Id that the driver has given to the volume or snapshot; empty if the call creates it.
     pub id: String,
     /// Context of the volume, for attaching and mounting.
     pub context: BTreeMap<String, String>,

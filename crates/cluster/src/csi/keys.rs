@@ -6,8 +6,8 @@ const MAX_NAME_IN_VOLUME_KEY: usize = 22;
 const MAX_NAME_IN_PLAIN_KEY: usize = 32;
 
 /// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. The names of Kubernetes volumes begin like
-/// this. Some drivers, such as that of `JuiceFS`, rely on it: they silently fail to delete the data of other
-/// volumes.
+/// this. Some drivers, such as the driver of `JuiceFS`, rely on it: they silently fail to delete the data of
+/// other volumes.
 pub(super) fn create_volume_key(name: &str, unique: &str) -> String {
     let first = hash(unique);
     // Two hashes of 64 bits give the 32 hexadecimal digits of a UUID.

@@ -37,8 +37,8 @@ pub(crate) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     if *service.spec == *applied {
         return Vec::new();
     }
-    // Each change that no person has made is undone in a copy of the spec, so that the diff omits it.
-    // The author and the restart counter are no settings.
+    // Each change that no person has made is undone in a copy of the spec, so that the diff omits it. The
+    // author and the restart counter are not settings.
     let mut current = ServiceSpec { author: applied.author.clone(), ..(*service.spec).clone() };
     current.template.restarted = applied.template.restarted;
     // The cluster has rolled the service back.

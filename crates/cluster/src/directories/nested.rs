@@ -20,7 +20,8 @@ pub struct CopiedVolumes {
     pub in_place: Vec<String>,
 }
 
-/// Returns whether both volumes are directories, and the path of `inner` is that of `outer` or within it.
+/// Returns whether both volumes are directories, and the path of `inner` equals the path of `outer` or lies
+/// within it.
 fn contains(outer: &Volume, inner: &Volume) -> bool {
     let paths = outer.spec.directory.as_ref().zip(inner.spec.directory.as_ref());
     paths.is_some_and(|(outer, inner)| find_inner_path(&outer.path, &inner.path).is_some())
@@ -37,7 +38,7 @@ fn list_siblings<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item
 #[must_use]
 pub fn list_inner_volumes<'a>(state: &'a State, outer: &'a Volume) -> Vec<&'a Volume> {
     let is_declared = |volume: &Volume| state.find_declaring_stack(volume).is_some();
-    // A volume that the stack no longer declares is not mounted, so it is no part of a declared directory.
+    // A volume that the stack no longer declares is not mounted, so it is not part of a declared directory.
     let is_inner = |inner: &&Volume| {
         inner.name != outer.name
             && contains(outer, inner)

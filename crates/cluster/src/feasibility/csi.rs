@@ -37,8 +37,8 @@ impl<'a> CsiLocations<'a> {
         CsiLocations { state, drivers: OnceCell::new(), users: OnceCell::new(), added_nodes: BTreeMap::new() }
     }
 
-    /// Returns whether a volume belongs to a CSI driver. The result is that of [`State::is_csi_volume`], but
-    /// the services are examined only once.
+    /// Returns whether a volume belongs to a CSI driver. The result is the same as with
+    /// [`State::is_csi_volume`], but the services are examined only once.
     pub(super) fn includes(&self, volume: &Volume) -> bool {
         let list_drivers = || {
             // Single containers, as from `docker run`, are not trusted as drivers.
@@ -135,7 +135,7 @@ impl<'a> CsiLocations<'a> {
         if max == 0 {
             return Ok(());
         }
-        // Count the driver's volumes that the node has already, together with those of the candidate.
+        // Count the driver's volumes that the node has already, together with the candidate's volumes.
         let used = self.users().keys().chain(self.added_nodes.keys()).copied();
         let used = used.filter(|name| self.list_nodes(name, |_| false).any(|other| other == node.id));
         let mut names: BTreeSet<&str> = used.collect();

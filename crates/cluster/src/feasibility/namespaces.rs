@@ -175,8 +175,9 @@ impl Locations<'_> {
         users.get(&service).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the slots of the owner's service on the node: that of `candidate`, and those of its tasks in
-    /// `load`. The scheduler may just have placed these tasks, so their users may still be to come, too.
+    /// Returns the slots of the owner's service on the node: the slot of `candidate`, and the slots of its
+    /// tasks in `load`. The scheduler may just have placed these tasks, so their users may still be to come,
+    /// too.
     fn find_owner_slots(&self, candidate: Candidate<'_>, load: &NodeLoad) -> BTreeSet<Slot> {
         let mut slots = BTreeSet::from([candidate.slot]);
         if load.count_tasks(candidate.service) > 0 {

@@ -73,7 +73,7 @@ impl<'a> Preemptor<'a> {
         // not hold while the update is paused, or waits for the verdict on a canary.
         let is_current =
             task.template_version == service.template_version || service.is_paused() || service.runs_canary();
-        // The slot does not need the task if it has another one that can stay on its node. That task must
+        // The slot does not need the task if it has another task that can stay on its node. That task must
         // have the same version, unless the update is paused.
         let is_filled = state.slot_tasks(task.service, task.slot).any(|other| {
             let node = other.node.and_then(|node| state.node(node));
@@ -91,8 +91,8 @@ impl<'a> Preemptor<'a> {
     /// Returns the tasks on a node that the service may preempt.
     pub(crate) fn list_victims(&self, node: NodeId) -> Vec<&'a Task> {
         let state = self.state;
-        // A task whose namespaces others use is no victim, because they would stop with it, whatever their
-        // priority is.
+        // A task whose namespaces others use is not preempted, because they would stop with it, whatever
+        // their priority is.
         let allocations = state.list_live_tasks(node).filter_map(|task| task.allocation.as_ref());
         let owners: BTreeSet<TaskId> =
             allocations.flat_map(|allocation| allocation.namespace_owners.values().copied()).collect();

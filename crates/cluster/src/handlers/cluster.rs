@@ -182,7 +182,7 @@ pub(crate) fn set_vault(id: &str) -> Handler<'_> {
         if info.vault == id {
             return Ok(Vec::new());
         }
-        // The key is never replaced, because existing secrets could not be decrypted with another one.
+        // The key is never replaced, because existing secrets could not be decrypted with another key.
         if !info.vault.is_empty() {
             return Err(Rejection::Conflict(
                 "the cluster already uses another key to encrypt secrets".to_owned(),

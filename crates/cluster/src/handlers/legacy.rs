@@ -35,9 +35,10 @@ pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterat
 
 /// Returns the event with the proxies' settings for a cluster whose level rises, if they change.
 ///
-/// Wharf's proxies read Traefik's labels: those of services from level 5 on, and those of single containers
-/// from level 6 on. Labels that exist before are meant for a real Traefik, which may protect the services in
-/// ways that the labels do not show. So the proxies are told to ignore Traefik's labels in such a cluster.
+/// Wharf's proxies read Traefik's labels: the labels of services from level 5 on, and the labels of single
+/// containers from level 6 on. Labels that exist before are meant for a real Traefik, which may protect the
+/// services in ways that the labels do not show. So the proxies are told to ignore Traefik's labels in such a
+/// cluster.
 pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
     let has_labels = |service: &&Arc<Service>| {
         let mut labels = service.spec.labels.keys().chain(service.spec.template.container.labels.keys());

@@ -141,7 +141,7 @@ fn remove<'a>(name: &'a str, owner: Option<&'a str>) -> Handler<'a> {
 }
 
 /// Records what the leader has newly reported to a target, and queues the message about it. A full queue
-/// drops its oldest message. `revision` is that of the target when the leader decided; the command is
+/// drops its oldest message. `revision` is the target's revision when the leader decided; the command is
 /// rejected if it has changed since.
 fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate) -> EventsResult {
     let mut target = copy_target(state, name)?;

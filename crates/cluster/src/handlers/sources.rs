@@ -184,7 +184,7 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
     }
 }
 
-/// Creates a source or changes its settings to those of `wanted`. This is a compare-and-swap:
+/// Creates a source or replaces its settings with the settings of `wanted`. This is a compare-and-swap:
 /// `wanted.version` must be the version of the stored source, or 0 for a new source.
 fn set(wanted: &Source) -> Handler<'_> {
     let name = &*wanted.name;
@@ -218,8 +218,8 @@ fn set(wanted: &Source) -> Handler<'_> {
                 draft.record_former_preview(stack);
             }
         }
-        // With the new settings, the same commit may give another stack, and the repository may be another
-        // one. So pending deployments end, and clearing `wanted` makes the next poll begin new ones.
+        // With the new settings, the same commit may give another stack, and the repository may have changed.
+        // So pending deployments end, and clearing `wanted` makes the next poll begin new deployments.
         for stack in stored.into_iter().flat_map(|stored| stored.stacks.keys()) {
             draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
             draft.edit_stack(stack).wanted = None;

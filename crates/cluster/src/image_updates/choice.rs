@@ -219,8 +219,8 @@ impl Search<'_> {
     }
 }
 
-/// Returns the variants with whose build times a new image is compared: those of the running image. If the
-/// registry no longer has that image, the present image of its tag comes closest.
+/// Returns the variants with whose build times a new image is compared: the variants of the running image. If
+/// the registry no longer has that image, the present image of its tag comes closest.
 fn find_reference<'a>(
     answers: &'a RegistryAnswers,
     running_variants: Option<&'a Variants>,
@@ -280,8 +280,8 @@ fn add_candidate(
     Ok(())
 }
 
-/// Returns why the image `new_variants` is no update: it lacks a platform, or is much older than the running
-/// image. `find_build_time` returns when the running image of a platform was built.
+/// Returns why the image `new_variants` does not count as an update: it lacks a platform, or is much older
+/// than the running image. `find_build_time` returns when the running image of a platform was built.
 fn find_exclusion(
     platforms: &[String],
     running_variants: Option<&Variants>,

@@ -38,7 +38,7 @@ pub struct Author {
 /// Role in some stacks, written as `deploy:shop`. An admin's pattern is `*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Grant {
-    /// Role.
+    /// Role that is granted.
     pub role: AccessRole,
     /// Stacks in which the role applies.
     pub stacks: StackPattern,
@@ -47,22 +47,22 @@ pub struct Grant {
 /// Kind of a record. Names are unique within a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AccessKind {
-    /// [`Account`]
+    /// Record of an [`Account`].
     Account,
-    /// [`Group`]
+    /// Record of a [`Group`].
     Group,
-    /// [`Permit`]
+    /// Record of a [`Permit`].
     Permit,
-    /// [`Quota`]
+    /// Record of a [`Quota`].
     Quota,
-    /// [`Provider`]
+    /// Record of a [`Provider`].
     Provider,
 }
 
 /// Stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRecord {
-    /// Name.
+    /// Name of the record, which is unique within its kind.
     pub name: Arc<str>,
     /// Number of the last change. No number is used twice, also not after a removal.
     pub version: u64,
@@ -70,7 +70,7 @@ pub struct AccessRecord {
     pub created: Timestamp,
     /// Time of the last change.
     pub updated: Timestamp,
-    /// Content.
+    /// Content of the record.
     pub value: AccessValue,
 }
 
@@ -164,7 +164,7 @@ impl fmt::Debug for AccountSecret {
 pub struct RemovedAccount {
     /// Id in its certificates.
     pub id: Arc<str>,
-    /// Name.
+    /// Name of the account.
     pub name: Arc<str>,
     /// Time of the removal.
     pub removed: Timestamp,

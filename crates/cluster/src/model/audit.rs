@@ -71,7 +71,7 @@ pub struct AuditRecord {
     /// Time at which it was recorded.
     #[serde(rename = "t")]
     pub at: Timestamp,
-    /// Content.
+    /// Content of the record.
     #[serde(rename = "e")]
     pub entry: AuditEntry,
 }

@@ -7,11 +7,11 @@ use std::fmt;
 /// Role in a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum HolderRole {
-    /// Controller.
+    /// Controller of the cluster.
     Controller,
     /// Agent of a node.
     Agent,
-    /// Registry.
+    /// Image registry.
     Registry,
     /// Holder of an `admin.json`, the file with an admin's credentials.
     Admin,
@@ -32,7 +32,7 @@ impl HolderRole {
 /// that cannot be revoked have a record only during a rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateHolder {
-    /// Role.
+    /// Role in the identity's certificates.
     pub role: HolderRole,
     /// Id in the certificates.
     pub id: String,

@@ -17,6 +17,6 @@ pub struct ConsoleSession {
     pub holder: String,
     /// End of its validity.
     pub expires: Timestamp,
-    /// True for a link. Its only use is to be exchanged for a login, once.
+    /// True for a link. A link can only be exchanged for a login, and only once.
     pub is_link: bool,
 }

@@ -29,7 +29,7 @@ pub struct ContainerSpec {
     pub command: Option<Vec<String>>,
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
-    /// Labels.
+    /// Labels of the container.
     pub labels: BTreeMap<String, String>,
     /// User as `user[:group]`, by name or number; `None` uses the image's.
     pub user: Option<String>,
@@ -300,15 +300,15 @@ pub enum Propagation {
     /// Private, recursively. Docker's default.
     #[default]
     Rprivate,
-    /// Private.
+    /// Private: no mounts propagate in either direction.
     Private,
     /// Shared, recursively.
     Rshared,
-    /// Shared.
+    /// Shared: mounts propagate in both directions.
     Shared,
     /// Slave, recursively.
     Rslave,
-    /// Slave.
+    /// Slave: mounts propagate only from the node to the container.
     Slave,
 }
 
@@ -362,10 +362,10 @@ pub enum MountKind {
 /// Transport protocol of a port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
-    /// TCP.
+    /// The port uses TCP.
     #[default]
     Tcp,
-    /// UDP.
+    /// The port uses UDP.
     Udp,
 }
 

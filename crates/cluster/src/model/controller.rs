@@ -16,7 +16,7 @@ pub struct Controller {
     pub address: String,
     /// Time when the controller joined.
     pub joined: Timestamp,
-    /// True if the controller is to be a voter; false if it is to be a learner, which only stores a copy of
+    /// True if the controller should be a voter; false if it should be a learner, which only stores a copy of
     /// the data.
     #[serde(default = "votes_by_default", skip_serializing_if = "is_default_vote")]
     pub votes: bool,

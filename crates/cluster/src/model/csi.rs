@@ -213,7 +213,7 @@ pub struct CsiAttachment {
     pub node_name: String,
     /// The driver's id of the node.
     pub node_id: String,
-    /// `CsiObject::key` of the attached volume. It can differ from that of `CsiVolume::storage`: a restore
+    /// `CsiObject::key` of the attached volume. It can differ from the key of `CsiVolume::storage`: a restore
     /// replaces the storage, while a node that is down still has the previous one attached.
     pub key: String,
     /// The driver's id of this volume.
@@ -251,7 +251,7 @@ pub struct CsiCopy {
     pub object: CsiObject,
     /// Time of the data.
     pub created: Timestamp,
-    /// State.
+    /// State of the copy.
     pub state: CsiCopyState,
 }
 

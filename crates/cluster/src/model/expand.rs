@@ -13,21 +13,21 @@ const CLOSE: &str = "}}";
 /// Placeholder that Swarm supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field<'a> {
-    /// `.Service.ID`
+    /// `.Service.ID`: the id of the service.
     ServiceId,
     /// `.Service.Name`: `shop_web`, as in Swarm and in the cluster's names of networks and volumes.
     ServiceName,
     /// `.Service.Labels.KEY`, or `index .Service.Labels "KEY"`
     ServiceLabel(&'a str),
-    /// `.Node.ID`
+    /// `.Node.ID`: the id of the task's node.
     NodeId,
-    /// `.Node.Hostname`
+    /// `.Node.Hostname`: the host name of the task's node.
     NodeHostname,
-    /// `.Node.Platform.OS`
+    /// `.Node.Platform.OS`: the operating system of the task's node.
     NodeOs,
-    /// `.Node.Platform.Architecture`
+    /// `.Node.Platform.Architecture`: the CPU architecture of the task's node.
     NodeArchitecture,
-    /// `.Task.ID`
+    /// `.Task.ID`: the id of the task.
     TaskId,
     /// `.Task.Name`: `shop_web.1.ID`
     TaskName,
@@ -40,20 +40,20 @@ pub enum Field<'a> {
 pub enum Part<'a> {
     /// Literal text.
     Text(&'a str),
-    /// Placeholder.
+    /// Placeholder, which is replaced by its value.
     Field(Field<'a>),
 }
 
 /// Task whose values replace placeholders.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskContext<'a> {
-    /// Service.
+    /// Id of the task's service.
     pub service: ServiceId,
     /// Name of the service.
     pub name: &'a ServiceName,
     /// Labels of the service.
     pub labels: &'a BTreeMap<String, String>,
-    /// Slot.
+    /// Slot of the task.
     pub slot: Slot,
     /// Node, if known.
     pub node: Option<&'a Node>,
@@ -212,8 +212,8 @@ pub fn expand_volume_names<'a>(
 /// Returns whether a volume name with placeholders may expand to `volume`. Only the text before the first
 /// placeholder and after the last one is compared, so `db-{{.Task.Slot}}-data` matches `db-*-data`.
 ///
-/// `allow_empty` is true if the placeholders may expand to nothing, as that of an empty label does. Callers
-/// pass false below feature level 4.
+/// `allow_empty` is true if the placeholders may expand to nothing, as the placeholder for an empty label
+/// does. Callers pass false below feature level 4.
 #[must_use]
 pub fn may_expand_to(name: &str, volume: &str, allow_empty: bool) -> bool {
     let (Some(first), Some(last)) = (name.find(OPEN), name.rfind(CLOSE)) else { return name == volume };

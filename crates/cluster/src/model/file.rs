@@ -87,7 +87,7 @@ impl<'de> Deserialize<'de> for Blob {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSpec {
-    /// Labels.
+    /// Labels of the secret or config.
     pub labels: BTreeMap<String, String>,
     /// True if the stack uses an existing secret or config, which it neither creates nor removes. This spec
     /// has no content then.
@@ -108,7 +108,7 @@ pub struct FileSpec {
 /// Secret or config in a container: a file in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileUse {
-    /// Kind.
+    /// Whether the file is a secret or a config.
     pub kind: FileKind,
     /// Full name, including the stack's prefix.
     pub source: String,
@@ -128,11 +128,11 @@ pub struct FileUse {
 /// Secret or config as stored by the cluster. The state finds its content by version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredFile {
-    /// Kind.
+    /// Whether the file is a secret or a config.
     pub kind: FileKind,
     /// Full name.
     pub name: Arc<str>,
-    /// Labels.
+    /// Labels of the secret or config.
     pub labels: BTreeMap<String, String>,
     /// Stack that declares the secret or config; `None` if a user created it directly.
     pub stack: Option<Arc<str>>,

@@ -99,7 +99,7 @@ pub struct ImageHistory {
 pub struct ExcludedImage {
     /// The image. It may have no digest.
     pub image: String,
-    /// Reason.
+    /// Reason why the service does not get the image.
     pub reason: Exclusion,
 }
 
@@ -183,7 +183,7 @@ pub enum ImageCheckResult {
 pub struct ImageParts<'a> {
     /// Registry and repository.
     pub repository: &'a str,
-    /// Tag.
+    /// Tag of the image.
     pub tag: &'a str,
     /// Digest, if the name is pinned.
     pub digest: Option<&'a str>,

@@ -39,7 +39,7 @@ pub struct NetworkSpec {
     pub subnet: Option<Subnet>,
     /// True if the stack neither creates nor removes the network.
     pub external: bool,
-    /// Labels.
+    /// Labels of the network.
     pub labels: BTreeMap<String, String>,
     /// Name of the CNI plugin list that creates the network; if empty, the list with the network's name.
     #[serde(skip_serializing_if = "is_default")]
@@ -141,7 +141,7 @@ fn node_subnet_prefix(subnet: Subnet) -> u8 {
 pub struct Network {
     /// Full name (`shop_back`).
     pub name: Arc<str>,
-    /// Settings.
+    /// Declared settings of the network.
     pub spec: NetworkSpec,
     /// Stack that first declared the network; `None` if a user created the network directly.
     pub stack: Option<Arc<str>>,

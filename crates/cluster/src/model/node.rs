@@ -79,7 +79,7 @@ impl Node {
 /// Connection status of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// State.
+    /// State of the node's connection.
     pub state: NodeState,
     /// Time of the last change of the state.
     pub since: Timestamp,
@@ -244,7 +244,7 @@ impl NodeDescription {
 pub struct Platform {
     /// Operating system.
     pub os: String,
-    /// Architecture.
+    /// CPU architecture, such as `amd64`.
     pub architecture: String,
 }
 

@@ -19,7 +19,7 @@ pub const MAX_SENT_MESSAGES: usize = 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TargetSpec {
-    /// Name.
+    /// Name of the target.
     pub name: Arc<str>,
     /// Kind of service, such as `ntfy`, for lists.
     pub service: String,
@@ -57,7 +57,7 @@ impl TargetSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NotifyTarget {
-    /// Settings.
+    /// Settings of the target.
     pub spec: Arc<TargetSpec>,
     /// Number of the last change of its settings, or of the last `NotifyChange::Update`, which is a
     /// compare-and-swap. No number is used twice.
@@ -136,7 +136,7 @@ pub struct SentMessage {
     pub number: u64,
     /// Time at which the target has accepted it.
     pub at: Timestamp,
-    /// Occasion.
+    /// Occasion on which the message was sent.
     pub kind: MessageKind,
     /// One line.
     pub title: String,
@@ -152,7 +152,7 @@ pub struct ReportedProblem {
     pub stack: String,
     /// True if it was reported as critical.
     pub is_critical: bool,
-    /// Beginning.
+    /// Time at which the problem began.
     pub since: Timestamp,
     /// Number of times that the problem has come back soon after its end. The end of such a flapping problem
     /// is reported later.
@@ -168,7 +168,7 @@ pub struct Message {
     pub number: u64,
     /// Time at which it was written.
     pub at: Timestamp,
-    /// Occasion.
+    /// Occasion on which the message is sent.
     pub kind: MessageKind,
     /// One line.
     pub title: String,
@@ -217,7 +217,7 @@ pub struct Silence {
     pub stack: String,
     /// Node of the problems.
     pub node: String,
-    /// End.
+    /// Time at which the silence ends.
     pub until: Timestamp,
     /// Name of the user who has set it.
     pub user: String,
@@ -228,7 +228,7 @@ pub struct Silence {
 pub enum NotifyChange {
     /// Adds a target, or replaces its settings.
     Store {
-        /// Settings.
+        /// New settings of the target.
         spec: Arc<TargetSpec>,
         /// True if a target of this name may exist. It keeps its waiting messages.
         replace: bool,
@@ -247,7 +247,7 @@ pub enum NotifyChange {
         name: String,
         /// Revision that the target must have.
         revision: u64,
-        /// Decision.
+        /// Decision that the leader has made.
         update: Box<TargetUpdate>,
     },
     /// Records the result of an attempt to reach a target.

@@ -187,11 +187,11 @@ impl Default for AcmeSettings {
 /// ACME challenge, with which the cluster proves that it controls a host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChallengeKind {
-    /// HTTP-01.
+    /// HTTP-01: the proof is an HTTP response on port 80.
     Http,
-    /// TLS-ALPN-01.
+    /// TLS-ALPN-01: the proof is a special certificate on port 443.
     TlsAlpn,
-    /// DNS-01.
+    /// DNS-01: the proof is a TXT record.
     Dns,
 }
 

@@ -92,7 +92,7 @@ pub enum Order {
 /// Replacement of a service's tasks after a change of the template.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// State.
+    /// State of the rollout.
     pub state: RolloutState,
     /// Template version that is being replaced. In a rollback, this is the version that is undone.
     pub from: u64,

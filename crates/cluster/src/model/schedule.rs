@@ -48,7 +48,7 @@ pub struct Execution {
     pub started: Timestamp,
     /// Time of the last change of `state`.
     pub since: Timestamp,
-    /// State.
+    /// State of the execution.
     pub state: ExecutionState,
     /// Reason for the state, for users.
     pub message: Arc<str>,

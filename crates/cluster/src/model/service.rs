@@ -32,7 +32,7 @@ use std::{
 /// Full name of a service, `stack/service`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServiceName {
-    /// Stack.
+    /// Name of the stack.
     pub stack: Arc<str>,
     /// Name within the stack.
     pub service: Arc<str>,
@@ -73,7 +73,7 @@ impl FromStr for ServiceName {
 pub struct ServiceSpec {
     /// Mode: the number of tasks, and whether they are to complete.
     pub mode: Mode,
-    /// Labels.
+    /// Labels of the service.
     pub labels: BTreeMap<String, String>,
     /// Template of the tasks. A change replaces the tasks.
     pub template: TaskTemplate,
@@ -225,7 +225,7 @@ pub enum EndpointMode {
 /// Service as stored by the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// Id.
+    /// Id of the service.
     pub id: ServiceId,
     /// Full name.
     pub name: ServiceName,

@@ -102,7 +102,7 @@ pub struct Source {
     /// Number of the last change of its settings or of its wanted commits. No number is used twice, not even
     /// after the source is removed.
     pub version: u64,
-    /// Settings.
+    /// Settings of the source.
     pub spec: SourceSpec,
     /// User who has last changed the settings. The source has this user's rights.
     pub author: Delegate,
@@ -245,9 +245,9 @@ pub struct Deployment {
     pub number: u64,
     /// Full name of the branch or tag.
     pub reference: String,
-    /// Commit.
+    /// Commit that the stack should run.
     pub commit: Commit,
-    /// State.
+    /// State of the deployment.
     pub state: DeploymentState,
     /// Reason for the state. In the state `Preparing`, this is a temporary error, after which the leader
     /// tries again.
@@ -319,9 +319,9 @@ impl SourceStack {
         self.deployments.iter().rfind(|deployment| deployment.state == state)
     }
 
-    /// Returns whether `deployment` need not be applied, because its `fingerprint` equals that of the running
-    /// deployment. Changes by hand then stay. A deployment is always applied if a user has requested it, or
-    /// if the stack is on trial.
+    /// Returns whether `deployment` need not be applied, because its `fingerprint` equals the fingerprint of
+    /// the running deployment. Changes by hand then stay. A deployment is always applied if a user has
+    /// requested it, or if the stack is on trial.
     #[must_use]
     pub fn is_unchanged_by(&self, deployment: &Deployment, fingerprint: &str) -> bool {
         !deployment.is_requested

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Declared content of a stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackSpec {
-    /// Name.
+    /// Name of the stack.
     pub name: String,
     /// Services, by their name within the stack.
     pub services: BTreeMap<String, ServiceSpec>,
@@ -57,7 +57,7 @@ impl StackSpec {
 /// Stack as stored by the cluster. Its services are stored separately, and have the stack's name in theirs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stack {
-    /// Name.
+    /// Name of the stack.
     pub name: String,
     /// Version, which grows with each change. Clients send the version that they expect.
     pub version: u64,

@@ -43,7 +43,7 @@ pub enum ContainerRestart {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerState {
-    /// Phase.
+    /// Phase of the container's lifecycle.
     pub phase: ContainerPhase,
     /// Time of the last exit, by the agent's clock.
     #[serde(skip_serializing_if = "is_default")]

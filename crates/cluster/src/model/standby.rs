@@ -167,7 +167,8 @@ pub enum StandbyStep {
     TakeOver,
     /// Gives up a handover or a takeover.
     Resume,
-    /// Makes the standby the writer. The fields are those of [`Failover`], and have no meaning in a handover.
+    /// Makes the standby the writer. The fields are the same as in [`Failover`], and have no meaning in a
+    /// handover.
     Promote { copied: Timestamp, loss: Millis },
 }
 

@@ -15,7 +15,7 @@ use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc};
 /// changes only if the container is moved with its memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Id.
+    /// Id of the task.
     pub id: TaskId,
     /// Service that the task belongs to.
     pub service: ServiceId,
@@ -205,7 +205,7 @@ impl fmt::Display for Slot {
 /// Status of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
-    /// State.
+    /// State that the task has reached.
     pub state: TaskState,
     /// Time of the last state change.
     pub since: Timestamp,

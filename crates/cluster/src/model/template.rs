@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskTemplate {
-    /// Container.
+    /// Settings of each task's container.
     pub container: ContainerSpec,
     /// Limits and reservations.
     pub resources: Resources,

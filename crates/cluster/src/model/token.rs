@@ -9,9 +9,9 @@ use std::fmt;
 pub enum JoinRole {
     /// Node agent.
     Agent,
-    /// Controller.
+    /// Controller of the cluster.
     Controller,
-    /// Registry.
+    /// Image registry.
     Registry,
 }
 

@@ -26,7 +26,7 @@ use std::sync::Arc;
 struct DividedSlot<'a, 'b> {
     /// All tasks of the slot.
     all: &'b SlotTasks<'a>,
-    /// Tasks that are no canaries.
+    /// Tasks that are not canaries.
     old: SlotTasks<'a>,
     /// Includes the canaries of earlier updates.
     canaries: SlotTasks<'a>,
@@ -137,7 +137,8 @@ fn keep_old_task(context: &Context<'_>, old: &SlotTasks<'_>, changes: &mut Recon
     }
 }
 
-/// Creates the canary of a slot. If this reconciliation may create no more tasks, it requests another one.
+/// Creates the canary of a slot. If this reconciliation may create no more tasks, it requests another
+/// reconciliation.
 fn start_canary(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
     if changes.can_create_task() {

@@ -188,9 +188,9 @@ impl<'a> Context<'a> {
         owners.any(|owner| !self.state.task(*owner).is_some_and(|owner| is_continuing(owner)))
     }
 
-    /// Returns whether misplaced tasks keep running for now. Those of a replicated job run until they
-    /// complete, and those of a replicated service until the rollout has found new nodes. They cannot wait in
-    /// two cases:
+    /// Returns whether misplaced tasks keep running for now. The tasks of a replicated job run until they
+    /// complete, and the tasks of a replicated service run until the rollout has found new nodes. They cannot
+    /// wait in two cases:
     ///
     /// * The rollout is paused, and so would never replace them.
     /// * Below feature level 4, the state machine accepts no second task of the same template in a slot.

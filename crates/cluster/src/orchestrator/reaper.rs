@@ -9,8 +9,8 @@ use crate::ids::TaskId;
 use crate::model::{DesiredState, NodeState, Service, Task};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Deletes ended tasks of a service: all that are to be removed, and the oldest of the remaining ones. Also
-/// marks lost tasks as orphaned.
+/// Deletes ended tasks of a service: all tasks that are marked for removal, and the oldest of the remaining
+/// tasks. Also marks lost tasks as orphaned.
 pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let max_kept = find_max_kept_tasks(context);
     for slot in context.slots() {

@@ -47,7 +47,7 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
         .into_iter()
         .map(|slot| {
             let result = restart::reconcile_slot(context, &slot, changes);
-            // The slots are not bound to a node, so a new task can run on another one.
+            // The slots are not bound to a node, so a new task can run on another node.
             ReconciledSlot { slot, result, can_update: true }
         })
         .collect();

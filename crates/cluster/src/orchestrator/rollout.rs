@@ -316,7 +316,7 @@ pub(super) fn handle_failure(
 ) -> bool {
     let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
     // Two kinds of updates always roll back: an automatic image update, because nobody watches it, and an
-    // update with canaries, whose purpose is to be given up if they fail.
+    // update with canaries, because canaries exist so that a failing version can be given up.
     let action = if context.service.is_installing_image() || context.service.runs_canary() {
         FailureAction::Rollback
     } else {

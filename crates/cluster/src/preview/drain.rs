@@ -19,7 +19,7 @@ pub(super) const NO_SECOND_START: &str = "its restart policy allows no second st
 /// Service that loses tasks when a node is drained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrainImpact {
-    /// Service.
+    /// Name of the service.
     pub service: ServiceName,
     /// Number of lost tasks.
     pub tasks: usize,

@@ -47,7 +47,7 @@ pub struct PlannedMove {
 /// Task on the drained node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrainedTask {
-    /// Task.
+    /// Id of the task.
     pub task: TaskId,
     /// True if the state allows a move with its memory. The nodes may still fail at it.
     pub can_move_live: bool,

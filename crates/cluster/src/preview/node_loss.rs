@@ -31,7 +31,7 @@ pub struct NodeLoss {
 /// Task on a lost node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostTask {
-    /// Task.
+    /// Id of the task.
     pub task: TaskId,
     /// Outcome for its slot. This is never [`Fate::Stays`].
     pub fate: Fate,

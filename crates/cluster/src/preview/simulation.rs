@@ -98,7 +98,7 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
 }
 
 /// Returns the orchestrators' changes for `services`. Runs of jobs that start by a schedule or from a queue
-/// are left out, because they are no effect of the simulated change.
+/// are left out, because the simulated change does not cause them.
 fn reconcile_without_job_runs(
     state: &State,
     services: &BTreeSet<ServiceId>,

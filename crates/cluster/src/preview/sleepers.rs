@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// Sleeping service that a drain or a loss affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sleeper {
-    /// Service.
+    /// Name of the service.
     pub service: ServiceName,
     /// Node on which it would wake now.
     pub node: NodeId,

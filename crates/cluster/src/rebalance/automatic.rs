@@ -49,7 +49,7 @@ struct Observation {
 }
 
 impl Rebalancer {
-    /// Returns whether [`Rebalancer::decide`] is to be called now.
+    /// Returns whether [`Rebalancer::decide`] should be called now.
     pub fn is_due(&mut self, state: &State, now: Timestamp) -> bool {
         if state.balance_settings().stable_time.is_none() {
             // Automatic rebalancing is off, so nobody watches the nodes, and the observations would become

@@ -48,7 +48,7 @@ pub struct RebalancePlan {
 /// Effect on a service. Each pair has the value before and after the moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceGain {
-    /// Service.
+    /// Id of the service.
     pub service: ServiceId,
     /// Number of nodes with its tasks.
     pub nodes: [usize; 2],
@@ -61,7 +61,7 @@ pub struct ServiceGain {
 /// Effect on a node. Each pair has the value before and after the moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeGain {
-    /// Node.
+    /// Id of the node.
     pub node: NodeId,
     /// Number of tasks.
     pub tasks: [usize; 2],

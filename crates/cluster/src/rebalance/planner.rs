@@ -319,7 +319,7 @@ impl Planner {
                 return None;
             }
             let locations = Locations::new(&self.state);
-            // A node without a report may be short of memory too, so it is no target.
+            // A node without a report may be short of memory too, so no task moves to it.
             let targets = self.rate_nodes(movable).into_iter().filter(|to| {
                 self.reports.contains_key(&to.node)
                     && self.can_take(&locations, movable, task, bytes, to.node)
@@ -510,7 +510,7 @@ fn is_uneven(high: usize, low: usize) -> bool {
 /// most `MAX_COMPARED` nodes. `nodes` is sorted with the best first, so no other node of a group is better.
 fn keep_first_of_groups(mut nodes: Vec<&NodeRating>) -> Vec<&NodeRating> {
     let mut seen = BTreeSet::new();
-    // The last group of a node is the node itself, so the one before it is that of the last preference.
+    // The last group of a node is the node itself, so the group before it belongs to the last preference.
     // Without preferences there is none, and only one node is kept.
     nodes.retain(|node| seen.insert(node.groups.iter().rev().nth(1).map(|group| group.id)));
     nodes.truncate(MAX_COMPARED);

@@ -34,7 +34,7 @@ const MAX_STANDBYS: usize = 8;
 /// State of a replica, which it reports every second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaReport {
-    /// Sender.
+    /// Replica that sends the report.
     pub replica: RegistryReplica,
     /// Last roles that have included the sender.
     pub roles: Option<RegistryRoles>,

@@ -118,11 +118,11 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         .collect()
 }
 
-/// Returns the addresses at which visitors reach a node: those of its label, or else its first public IPv4
-/// and IPv6 address.
+/// Returns the addresses at which visitors reach a node: the addresses in its label, or else its first public
+/// IPv4 and IPv6 address.
 ///
-/// Without the label, two kinds of addresses are left out: that of a NAT gateway, which may forward no port,
-/// and the cluster's floating address, which moves between nodes.
+/// Without the label, two kinds of addresses are left out: the address of a NAT gateway, which may forward no
+/// port, and the cluster's floating address, which moves between nodes.
 #[must_use]
 pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     if let Some(label) = node.labels.get(PUBLIC_ADDRESS_LABEL) {
@@ -226,7 +226,7 @@ pub fn plan_records(
 ) -> RecordPlan {
     let stored = state.host_records(&host.name);
     // A cluster that was restored from a backup has the same mark as the original, and both may run. So a
-    // marked record only counts as this cluster's if its address is that of a node, or is stored in the
+    // marked record only counts as this cluster's if its address belongs to a node, or is stored in the
     // state.
     let is_familiar = |address: &IpAddr| {
         nodes.all.contains(address) || stored.is_some_and(|stored| stored.addresses.contains(address))

@@ -354,7 +354,8 @@ pub fn record_failure(
     }
 }
 
-/// Returns the certificates that no route wants, and that can be removed. Those of admins are never removed.
+/// Returns the certificates that no route wants, and that can be removed. Certificates from admins are never
+/// removed.
 ///
 /// Authorities limit the number of certificates and of failures, and a route may return. So an ACME
 /// certificate stays until it expires, and a record of failed attempts until a day after its next attempt was

@@ -194,9 +194,9 @@ impl<'a> Middlewares<'a> {
         Ok((Some(owner), definition.as_ref().map_err(Clone::clone)?))
     }
 
-    /// Returns the services whose definition of the middleware `name` applies: those of the referrer's own
-    /// stack, or else those of the only stack in which an admin defines it. `stacks` has all services that
-    /// define the name.
+    /// Returns the services whose definition of the middleware `name` applies: the services of the referrer's
+    /// own stack, or else the services of the only stack in which an admin defines it. `stacks` has all
+    /// services that define the name.
     fn choose_owners(
         &self,
         stacks: &BTreeMap<&'a str, Vec<&'a Labelled<'a>>>,

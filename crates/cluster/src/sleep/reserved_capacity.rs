@@ -45,7 +45,7 @@ impl ReservedCapacity {
     }
 }
 
-/// Describes the task with which a service wakes, which is that of slot 1.
+/// Describes the task with which a service wakes, which is the task of slot 1.
 fn create_candidate(service: &Service) -> Candidate<'_> {
     Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) }
 }
@@ -89,7 +89,7 @@ fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'
     let state = locations.state;
     let candidate = create_candidate(service);
     let empty = NodeLoad::default();
-    // Data binds a service to a node: its own data, or that of a service which it must be near.
+    // Data binds a service to a node: its own data, or the data of a service which it must be near.
     let rules = candidate.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     let mut neighbours = rules.filter_map(|rule| state.find_neighbour(service, rule));
     let of_neighbour = || neighbours.find_map(|other| find_data_node(state, other));

@@ -12,7 +12,7 @@ const MAX_LENGTH: usize = 1000;
 /// Protocol of a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// SSH.
+    /// Git over SSH.
     Ssh,
     /// HTTP without TLS.
     Http,
@@ -41,7 +41,7 @@ impl Scheme {
 /// Address of a repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remote {
-    /// Protocol.
+    /// Protocol with which the repository is reached.
     pub scheme: Scheme,
     /// User for SSH; empty for HTTP.
     pub user: String,

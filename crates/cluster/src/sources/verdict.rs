@@ -321,7 +321,7 @@ pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now:
     if waits_for_node || (spec.mode.is_job() && task.is_wanted() && task.status.state == TaskState::Running) {
         return now;
     }
-    // Restarts are no progress, or a crash loop would never time out.
+    // Restarts do not count as progress, or a crash loop would never time out.
     let first_start = if task.restarts == 0 { task.status.running } else { None };
     let watched = first_start.map(|running| running.plus(spec.update.monitor.max(spec.update.delay)));
     let completed =

@@ -15,7 +15,7 @@
 //! * `Takeover`: promote the standby when it has waited for the end of the writer's lease; give up if the
 //!   writer is back.
 //!
-//! Times are those of the cluster.
+//! All times are in the cluster's time.
 
 use super::{Report, Unit, grouping::regroup};
 use crate::{
@@ -125,7 +125,7 @@ impl Planner {
     }
 
     /// Stops the tasks that keep their nodes from moving data. Tasks that would get no successor are left
-    /// running: those of `wharf run` or `docker run`, and those without restarts.
+    /// running: the tasks of `wharf run` or `docker run`, and tasks without restarts.
     fn stop_blocking_tasks(&mut self, state: &State) -> Option<Command> {
         let blocking = std::mem::take(&mut self.blocking_tasks).into_iter().filter_map(|id| state.task(id));
         let replaceable = blocking.filter(|task| {
@@ -282,7 +282,8 @@ impl Planner {
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = reason.unwrap_or_else(|| slow.to_owned());
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
-        // gives a slightly different time for the same copy, so a small difference is no change.
+        // gives a slightly different time for the same copy, so a small difference does not count as a
+        // change.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);

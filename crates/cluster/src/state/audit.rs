@@ -53,8 +53,8 @@ impl AuditLog {
     }
 
     pub(super) fn push(&mut self, at: Timestamp, entry: AuditEntry) {
-        // The number follows that of the newest entry. The log always has that entry, because each reduction
-        // is followed by a new one, so no number is used twice.
+        // The number follows the number of the newest entry. The log always has that entry, because each
+        // reduction is followed by a new entry, so no number is used twice.
         let sequence = self.records.last().map_or(0, |last| last.sequence) + 1;
         if self.bytes + measure(&entry) > MAX_AUDIT_BYTES {
             self.reduce();

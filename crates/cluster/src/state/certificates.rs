@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Identity that can have a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownIdentity<'a> {
-    /// Role.
+    /// Role in the identity's certificate.
     pub role: HolderRole,
     /// Name for users: the name of the controller, node or account, or else the id.
     pub name: &'a str,

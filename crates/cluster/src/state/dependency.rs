@@ -161,8 +161,8 @@ fn list_completion_conditions<'a>(
     conditions.filter(|dependency| dependency.condition == Condition::Completed)
 }
 
-/// Returns the tasks of a service that can meet a condition. Tasks that are being removed, such as those of a
-/// job's earlier runs, are left out.
+/// Returns the tasks of a service that can meet a condition. Tasks that are being removed, such as the tasks
+/// of a job's earlier runs, are left out.
 fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Vec<&'a Arc<Task>> {
     let all = service.templates.keys().copied();
     let accepted: BTreeSet<u64> = all

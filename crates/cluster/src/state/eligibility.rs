@@ -126,11 +126,11 @@ impl fmt::Display for DirectoryElsewhere {
 /// Task whose nodes are checked: what a check needs to know about it. The task may not exist yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Template.
+    /// Template from which the task is created.
     pub template: &'a TaskTemplate,
-    /// Service.
+    /// Service to which the task belongs.
     pub service: ServiceId,
-    /// Slot.
+    /// Slot of the task.
     pub slot: Slot,
 }
 

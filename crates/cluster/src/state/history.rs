@@ -18,7 +18,7 @@ pub struct Record {
     /// Sequence number. A gap means that older records were deleted, or that an event was repeated and has a
     /// later record.
     pub sequence: u64,
-    /// Time.
+    /// Time of the event.
     pub at: Timestamp,
     /// Kind of the object: `stack`, `service`, `task`, `node`, `controller`, `cluster`, …
     pub kind: Arc<str>,

@@ -25,9 +25,9 @@ pub enum RecoveryController {
     Survivor(ControllerId),
     /// New controller, with a state from a backup.
     New {
-        /// Name.
+        /// Name of the controller.
         name: String,
-        /// `host:port`.
+        /// Address of the controller, as `host:port`.
         address: String,
     },
 }

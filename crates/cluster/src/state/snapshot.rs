@@ -46,17 +46,17 @@ pub enum SnapshotItem {
     Cluster(ClusterInfo),
     /// Join token.
     Token(JoinRole, Token),
-    /// Controller.
+    /// Record of one controller.
     Controller(Controller),
-    /// Node.
+    /// Record of one node.
     Node(Arc<Node>),
     /// Node that was removed. (Since feature level 7.)
     RemovedNode(Arc<RemovedNode>),
-    /// Stack.
+    /// Record of one stack.
     Stack(Arc<Stack>),
-    /// Service.
+    /// Record of one service.
     Service(Arc<Service>),
-    /// Task.
+    /// Record of one task.
     Task(Arc<Task>),
     /// Secret or config.
     File(Arc<StoredFile>),
@@ -66,11 +66,11 @@ pub enum SnapshotItem {
     Project(Arc<str>, ProjectRecord),
     /// Chunk or listing of these files: stack, id and content. (Since feature level 6.)
     ProjectContent(Arc<str>, Arc<str>, Arc<ProjectContent>),
-    /// Volume.
+    /// Record of one volume.
     Volume(Arc<Volume>),
     /// Directory of a node that belongs to a slot. (Since feature level 5.)
     Directory(Arc<SlotDirectory>),
-    /// Network.
+    /// Record of one network.
     Network(Arc<Network>),
     /// Registry settings.
     Registry(Arc<Registry>),

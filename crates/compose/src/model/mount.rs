@@ -47,7 +47,7 @@ pub enum MountKind {
         /// Treatment of file systems that are mounted below the path.
         submounts: Submounts,
     },
-    /// Volume.
+    /// Named or anonymous volume.
     Volume {
         /// Key in [`Project::volumes`](super::Project::volumes). Absent for an anonymous volume.
         source: Option<String>,

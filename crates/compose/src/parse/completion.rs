@@ -3,8 +3,8 @@
 //! Docker's programs disagree: `docker compose up` runs such a service once, and `docker stack deploy`
 //! (Swarm) always restarts it. Set-up jobs in files for Compose rely on the first behaviour, and servers in
 //! files for Swarm on the second. So this module guesses for which program a project was written: for Swarm
-//! if any service has a key in `deploy`. Two kinds of keys are no evidence: `resources`, which also selects
-//! GPUs for Compose, and Wharf's own `x-wharf-*` keys.
+//! if any service has a key in `deploy`. Two kinds of keys do not count as evidence: `resources`, which also
+//! selects GPUs for Compose, and Wharf's own `x-wharf-*` keys.
 
 use indexmap::IndexMap;
 use wharf_cluster::model::RestartCondition;
@@ -42,7 +42,7 @@ fn has_swarm_keys(section: &Field<'_>) -> bool {
     section.as_object().is_some_and(|section| {
         section.entries().any(|(key, _, value)| match key {
             "resources" => false,
-            // `placement` is no evidence if it has only `x-wharf-*` keys.
+            // `placement` does not count as evidence if it has only `x-wharf-*` keys.
             "placement" => value.is_empty_mapping() || has_swarm_keys(&value),
             _ => !key.starts_with(WHARF_EXTENSION) && !value.is_null(),
         })

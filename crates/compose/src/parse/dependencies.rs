@@ -87,8 +87,8 @@ fn report_missing_dependency(
     }
 }
 
-/// Checks the service names in `x-wharf-affinity`. A service that must be near another one waits until that
-/// service is placed, so the affinity is added to `graph` and can be part of a cycle.
+/// Checks the service names in `x-wharf-affinity`. A service that must be near another service waits until
+/// that service is placed, so the affinity is added to `graph` and can be part of a cycle.
 fn add_neighbours<'a>(
     graph: &mut DependencyGraph<'a>,
     name: &'a str,

@@ -130,7 +130,7 @@ fn parse_publish_mode(object: &Object<'_>, host_ip: Option<IpAddr>, report: &mut
     };
     let mode = field.parse_choice(report, &[("ingress", PortMode::Ingress), ("host", PortMode::Host)])?;
     // `docker compose config` prints `mode: ingress` for every port, even with an address. So this
-    // combination is no error, and the address decides.
+    // combination is not an error, and the address decides.
     if host_ip.is_some() {
         return Some(PortMode::Host);
     }

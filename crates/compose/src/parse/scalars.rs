@@ -25,7 +25,8 @@ pub(super) fn convert_scalar(text: &str) -> ScalarText {
     ScalarText { text: text.to_owned(), in_docker }
 }
 
-/// Returns how Docker Compose writes a number, or `None` if the scalar is no number there.
+/// Returns how Docker Compose writes a number, or `None` if Docker Compose does not read the scalar as a
+/// number.
 fn format_number(text: &str) -> Option<String> {
     let (sign, unsigned) = match text.as_bytes().first()? {
         b'-' => ("-", &text[1..]),
@@ -50,7 +51,7 @@ fn format_number(text: &str) -> Option<String> {
 }
 
 /// Returns an integer in decimal notation, such as `16` for `0x10` and `8` for `010`. Returns `None` if
-/// `digits` is no integer, or if it does not fit into 64 bits.
+/// `digits` is not an integer, or if it does not fit into 64 bits.
 fn format_integer(sign: &str, digits: &str) -> Option<String> {
     let radix_prefixes = [("0x", 16), ("0X", 16), ("0o", 8), ("0O", 8), ("0b", 2), ("0B", 2), ("0", 8)];
     let prefixed =

@@ -218,7 +218,7 @@ pub(super) fn parse_references(
         }
         mounts::reserve_target(&item, &target, targets, report);
         let id = |key: &str, report: &mut Report| {
-            // `u32::MAX` is no valid ID, because it means "do not change" in system calls.
+            // `u32::MAX` is not a valid ID, because it means "do not change" in system calls.
             let number = object.field(key)?.parse_integer(report, 0..=i64::from(u32::MAX - 1))?;
             u32::try_from(number).ok()
         };

@@ -28,7 +28,7 @@ pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Res
     let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..list_request(Kind::Service) };
     let services: Vec<Service> = visitor.get(scope.clone()).await?;
     // An undeclared stack has no Compose file in the cluster. It consists of standalone containers, such as
-    // those of `docker compose`.
+    // the containers of `docker compose`.
     if stack.undeclared {
         let tasks: Vec<Task> =
             visitor.get(GetRequest { kind: Kind::Task.into(), all: true, ..scope }).await?;
@@ -62,8 +62,8 @@ async fn switch_services(
     apply_changes(visitor, changes, stack.version).await
 }
 
-/// Stops or starts standalone containers concurrently, except for those of `docker compose run`. Each
-/// container is represented by one of `services` and its task.
+/// Stops or starts standalone containers concurrently, except for the containers of `docker compose run`.
+/// Each container is represented by one of `services` and its task.
 async fn switch_containers(
     visitor: &Visitor,
     services: &[Service],

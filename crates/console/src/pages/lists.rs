@@ -1,5 +1,5 @@
-//! Generic list pages, such as that of networks. `wharf_proto::kinds` describes them: a `Page` has the texts
-//! and the kinds of objects, and each object provides its own row through the trait `Described`.
+//! Generic list pages, such as the list of networks. `wharf_proto::kinds` describes them: a `Page` has the
+//! texts and the kinds of objects, and each object provides its own row through the trait `Described`.
 
 use futures::future::try_join_all;
 use maud::{Markup, html};

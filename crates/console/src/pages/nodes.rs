@@ -67,8 +67,8 @@ fn judge_node(node: &Node) -> (Tone, String) {
     (tone, text)
 }
 
-/// Renders nodes, those with problems first. The column with buttons is shown only if `rights` are those of
-/// an admin.
+/// Renders nodes, those with problems first. The column with buttons is shown only if `rights` are an admin's
+/// rights.
 pub(super) fn render_list(
     nodes: &[Node],
     used: &BTreeMap<String, NodeUse>,

@@ -2,8 +2,8 @@
 //!
 //! A *source* is such a repository with its settings. It has a main stack with the same name, and can have
 //! *previews*, which are temporary stacks for other branches. A *deployment* is the attempt to apply one
-//! commit to one stack, and may have to wait for a user's approval. The *wanted* deployment is that of the
-//! commit that the stack should run.
+//! commit to one stack, and may have to wait for a user's approval. The *wanted* deployment is the deployment
+//! of the commit that the stack should run.
 
 use maud::{Markup, html};
 use tonic::{Code, Status};

@@ -51,7 +51,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     let (routes, publishers) =
         if stale { Default::default() } else { stack::load_addresses(visitor, &services).await };
     let addresses = Addresses { routes: &routes, nodes: &publishers, tasks: &[] };
-    // A problem that another one has caused is not counted.
+    // A problem that another problem has caused is not counted.
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
     let content = html! {

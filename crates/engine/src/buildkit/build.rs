@@ -186,7 +186,7 @@ struct ClientFiles<'a> {
 }
 
 impl ClientFiles<'_> {
-    /// Returns the session that offers a directory. This can be another session than that of the build.
+    /// Returns the session that offers a directory. It can differ from the build's own session.
     async fn client_of(&self, directory: &Directory) -> Result<ClientSession, ApiError> {
         match &directory.session {
             Some(session) => self.engine.buildkit.sessions.client(session).await,

@@ -222,7 +222,7 @@ fn describe(entry: &Entry<'_, impl Read>) -> io::Result<Option<Stat>> {
         gid: u32::try_from(header.gid()?).unwrap_or(0),
         size: i64::try_from(entry.size()).unwrap_or(i64::MAX),
         modified: i64::try_from(header.mtime()?).unwrap_or(0).saturating_mul(1_000_000_000),
-        // The target of a hard link is a path in the archive, so it is cleaned like `path`. That of a
+        // The target of a hard link is a path in the archive, so it is cleaned like `path`. The target of a
         // symbolic link is kept as it is.
         link: if is_hard_link { clean(&link) } else { String::from_utf8_lossy(&link).into_owned() },
     }))

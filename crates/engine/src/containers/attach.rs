@@ -59,8 +59,8 @@ pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
         let options = Attach { input: request.input, owner: request.owns_input };
         match start_session(engine, &container, options).await {
             Ok(session) => Some(session),
-            // The node could not create the container. This is no error of this request: the client gets the
-            // reason when it starts the container.
+            // The node could not create the container. This is not an error of this request: the client gets
+            // the reason when it starts the container.
             Err(error) if container.is_standalone() && error.status == StatusCode::CONFLICT => {
                 tracing::debug!(container = container.name(), %error, "cannot attach to a container");
                 None

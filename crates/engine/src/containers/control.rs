@@ -163,7 +163,7 @@ pub(super) async fn restart(engine: &Arc<Engine>, call: &Call, name: &str) -> Re
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Returns how a container is to be stopped. The signal 0 stands for the container's stop signal. The
+/// Returns the options for stopping a container. The signal 0 stands for the container's stop signal. The
 /// client's timeout `t` is in seconds and is converted to milliseconds; a negative value means no limit.
 fn parse_stop_options(call: &Call) -> Result<StopContainer, ApiError> {
     let signal = call.param("signal").map(parse_signal).transpose()?.unwrap_or(0);

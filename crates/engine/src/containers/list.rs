@@ -199,7 +199,7 @@ impl<'a> Selection<'a> {
         let exit_codes = codes.collect::<Result<_, _>>()?;
         let mut images = Vec::new();
         for name in filters.values("ancestor") {
-            // An image that is not found is no error. It adds no id that could match.
+            // An image that is not found is not an error. It adds no id that could match.
             if let Ok(image) = images::find(engine, name).await {
                 images.push(image.id);
             }

@@ -14,7 +14,7 @@ pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
     if find_node_to_append(container).is_none() {
         return;
     }
-    // The spec has the stored names. Its mounts are matched with those of the request by their target.
+    // The spec has the stored names. Its mounts are matched with the request's mounts by their target.
     let find_volume = |target: &str| {
         let mounts = &container.spec().mounts;
         let mount = mounts.iter().find(|mount| mount.target == target.trim_end_matches('/'))?;

@@ -158,8 +158,8 @@ fn read_column_list(options: &str) -> Result<String, ApiError> {
     Ok(list)
 }
 
-/// Returns the value of an option that selects columns, or `None` if `word` is no such option. `-opid` and
-/// `--format=pid` give `pid`. `-o`, `-eo` and `--format` give an empty string, because their value is the
+/// Returns the value of an option that selects columns, or `None` if `word` is not such an option. `-opid`
+/// and `--format=pid` give `pid`. `-o`, `-eo` and `--format` give an empty string, because their value is the
 /// next word.
 fn parse_format_option(word: &str) -> Option<&str> {
     match word.strip_prefix("--") {

@@ -266,7 +266,7 @@ pub(crate) async fn wait_for_connection(
         has_address == is_connected || !current.is_running()
     };
     let shown = wait_for_state(engine, container.task_id(), is_shown);
-    // The cluster has stored the change already, so a timeout is no error: a node that is disconnected
+    // The cluster has stored the change already, so a timeout is not an error: a node that is disconnected
     // applies the change later.
     let _ = timeout(CONNECTION_TIMEOUT, shown).await;
 }

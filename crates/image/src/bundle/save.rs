@@ -105,8 +105,8 @@ fn collect_manifests(
                 found.extend(collect_manifests(content, entry, blobs)?);
             }
         }
-        // The document is not an image, but for example an attestation. It is saved with those of its blobs
-        // that are in the store.
+        // The document is not an image, but for example an attestation. It is saved with each of its blobs
+        // that is in the store.
         Err(_) => {
             let document: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
             let layers = document["layers"].as_array().into_iter().flatten().chain([&document["config"]]);

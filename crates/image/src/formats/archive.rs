@@ -152,7 +152,7 @@ impl<R: Read> ArchiveReader<R> {
     fn skip_to_next_header(&mut self) -> Result<(), ArchiveError> {
         self.skip(self.unread_bytes)?;
         // Some writers, such as the client of `docker build -f -`, omit the padding after the last entry. So
-        // missing padding is no error, unlike in `skip`.
+        // missing padding is not an error, unlike in `skip`.
         let mut padding = (&mut self.inner).take(self.padding);
         io::copy(&mut padding, &mut io::sink()).map_err(ArchiveError::Read)?;
         self.unread_bytes = 0;

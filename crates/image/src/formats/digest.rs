@@ -13,7 +13,7 @@ use thiserror::Error;
 pub enum Algorithm {
     /// SHA-256, used by nearly all clients.
     Sha256,
-    /// SHA-512.
+    /// SHA-512, with 128 hexadecimal digits.
     Sha512,
 }
 

@@ -22,7 +22,7 @@ pub enum RegistryError {
     Unauthorized {
         /// Name of the image.
         name: String,
-        /// Registry.
+        /// Registry that has refused the request.
         registry: String,
         /// Message from the registry.
         detail: String,
@@ -42,7 +42,7 @@ pub enum RegistryError {
     /// The registry cannot delete a single tag, and other tags refer to the same manifest.
     #[error("registry {registry} cannot delete a single tag, and other tags refer to the same image ({}): to delete the image with all its tags, delete {image}", .tags.join(", "))]
     SharedManifest {
-        /// Registry.
+        /// Registry that has the tag.
         registry: String,
         /// Other tags.
         tags: Vec<String>,

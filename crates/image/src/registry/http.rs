@@ -122,9 +122,9 @@ impl Http {
         format!("{}/v2/{rest}", self.base_url(registry).await)
     }
 
-    /// Returns `https://HOST`, or the same with `http`. The host is the registry's own, or that of the
-    /// replica that has taken over after a failover. The first call for a registry can send requests to find
-    /// out whether it supports TLS, or needs a tunnel.
+    /// Returns `https://HOST`, or the same with `http`. The host is the registry itself, or the replica that
+    /// has taken over after a failover. The first call for a registry can send requests to find out whether
+    /// it supports TLS, or needs a tunnel.
     pub(super) async fn base_url(&self, registry: &str) -> String {
         // Docker Hub's registry has another host name than in image names.
         let default_host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };

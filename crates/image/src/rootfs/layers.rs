@@ -64,9 +64,8 @@ fn check_depth(depth: usize) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns whether the owner or the mode of a container's `file` differs from that of the same file in the
-/// layers `below`. Layers store owners as the container sees them, so `ids` translates the owner of `file`
-/// first.
+/// Returns whether a container's `file` differs in its owner or its mode from the same file in the layers
+/// `below`. Layers store owners as the container sees them, so `ids` translates the owner of `file` first.
 fn owner_or_mode_differs(ids: &IdMaps, file: &Metadata, below: &Metadata) -> bool {
     file.mode() != below.mode() || ids.to_container((file.uid(), file.gid())) != (below.uid(), below.gid())
 }

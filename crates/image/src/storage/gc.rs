@@ -60,8 +60,9 @@ impl Inner {
         Ok(collected)
     }
 
-    /// Returns the digests that a manifest needs: its own, those of its configuration and its layers, and the
-    /// chain IDs of the layers. If a document cannot be read, the digests that it would name are left out.
+    /// Returns the digests that a manifest needs: its own digest, the digests of its configuration and its
+    /// layers, and the chain IDs of the layers. If a document cannot be read, the digests that it would name
+    /// are left out.
     fn find_referenced(&self, manifest: &Digest) -> Vec<Digest> {
         let mut found = vec![*manifest];
         let Ok(bytes) = self.content.read(manifest, MAX_DOCUMENT_SIZE) else { return found };

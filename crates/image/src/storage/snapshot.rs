@@ -435,7 +435,7 @@ fn uncommit_unsynced_layers(root: &Path, unsynced: &UnsyncedFiles) -> Result<(),
 }
 
 /// Deletes the directories in `layers` that are not committed. Returns the number for the next layer, which
-/// is higher than those of all remaining layers.
+/// is higher than the numbers of all remaining layers.
 fn remove_uncommitted_layers(
     root: &Path,
     committed_layers: &HashMap<Digest, Arc<str>>,

@@ -229,7 +229,7 @@ impl ImageStore {
     pub(crate) fn remove_if_unreferenced(&self, record: &Arc<ImageRecord>) -> Result<bool, StoreError> {
         let mut records = self.records.write();
         let is_unreferenced = records.get(&record.name).is_some_and(|current| {
-            // The two expected references are those of the store and of the caller.
+            // Two references are expected: the store holds one, and the caller holds one.
             Arc::ptr_eq(current, record) && Arc::strong_count(current) == 2
         });
         if is_unreferenced {

@@ -22,8 +22,8 @@ use crate::{
 /// Largest length of a user's name and password together. The limit bounds the time for md5crypt, which grows
 /// with the password.
 const MAX_CREDENTIALS_LENGTH: usize = 512;
-/// Largest number of cached credentials. The number of users is no bound: bcrypt ignores the end of a long
-/// password, so one user can have many valid passwords.
+/// Largest number of cached credentials. The number of users does not bound the cache: bcrypt ignores the end
+/// of a long password, so one user can have many valid passwords.
 const MAX_REMEMBERED: usize = 1024;
 
 pub(crate) struct BasicAuth {

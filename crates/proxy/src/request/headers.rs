@@ -261,7 +261,7 @@ pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
 }
 
 fn list_items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
-    // A value that is no text counts as one invalid item.
+    // A value that is not text counts as one invalid item.
     headers.get_all(name).iter().flat_map(|value| value.to_str().unwrap_or("?").split(',')).map(str::trim)
 }
 

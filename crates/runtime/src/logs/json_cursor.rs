@@ -146,8 +146,8 @@ fn skip_to_time(files: &mut VecDeque<File>, since: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the files that contain the last `lines` lines, oldest first, each at the position from which it is
-/// to be read.
+/// Returns the files that contain the last `lines` lines, oldest first, each at the position at which reading
+/// starts.
 fn skip_to_last_lines(mut files: VecDeque<File>, lines: u64) -> io::Result<VecDeque<File>> {
     let mut remaining = lines;
     let mut selected = VecDeque::new();

@@ -56,10 +56,10 @@ impl Default for FluentdOptions {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GelfCompression {
-    /// Gzip.
+    /// Messages are compressed with gzip.
     #[default]
     Gzip,
-    /// Zlib.
+    /// Messages are compressed with zlib.
     Zlib,
     /// No compression.
     None,

@@ -35,8 +35,8 @@ use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as
 /// stdin, stdout and stderr. Returns its pid once it executes the command; it is then a child of this
-/// process. If a checkpoint is to be restored, the container is only created: `restore.rs` then
-/// replaces its waiting first process by the saved processes.
+/// process. If the start restores a checkpoint, the container is only created: `restore.rs` then replaces its
+/// waiting first process by the saved processes.
 pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
     // All processes that create the container hold the writing end until the command is executed. The end of
     // the stream means that it was executed or that all processes have failed.
@@ -105,8 +105,8 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
     Ok(pid.as_raw())
 }
 
-/// Applies the settings that libcontainer has left to the shim, and starts the container unless it is to be
-/// restored.
+/// Applies the settings that libcontainer has left to the shim, and starts the container unless it will be
+/// restored from a checkpoint.
 fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Result<()> {
     // This is the moment to restrict devices: the cgroup exists already, and no program of the image has run
     // yet.

@@ -14,7 +14,7 @@ use wharf_files::set_mount_attributes;
 /// Lets all mounts below `rootfs` follow symbolic links.
 ///
 /// # Errors
-/// If `rootfs` is no mount in the caller's namespace.
+/// If `rootfs` is not a mount point in the caller's namespace.
 pub fn allow_links(rootfs: &Path) -> anyhow::Result<()> {
     let attributes = libc::mount_attr {
         attr_set: 0,

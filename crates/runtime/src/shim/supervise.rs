@@ -211,8 +211,8 @@ impl Supervisor {
         let started = &self.started;
         let terminal = if self.is_terminal { self.sources.first() } else { None };
         let attached = self.clients.handle_requests(|request| handle_request(request, started, terminal));
-        // The wait for the first client ends, unless the new client has announced that another one attaches
-        // next.
+        // The wait for the first client ends, unless the new client has announced that another client
+        // attaches next.
         if attached.iter().any(|client| !client.expects_another_client()) {
             self.first_client_deadline = None;
         }
@@ -323,7 +323,7 @@ fn wait<'a>(
 /// Handles a request while the container runs. `terminal` is the container's output if that is a terminal.
 fn handle_request(request: Request, started: &StartedRecord, terminal: Option<&OutputSource>) -> Response {
     let to_reply = |result: nix::Result<()>, what: &str| match result {
-        // ESRCH means that the process has just exited, which is no error for the client.
+        // ESRCH means that the process has just exited, which is not an error for the client.
         Ok(()) | Err(nix::Error::ESRCH) => Reply::Done,
         Err(error) => Reply::Error { error: format!("{what}: {error}") },
     };

@@ -295,8 +295,8 @@ fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<
     let has_limit = limits.memory.is_some() || total.is_some();
     let mut has_v1_settings = limits.memory_swappiness.is_some() || limits.oom_kill_disable;
     if has_v1_settings && host.cgroup_mode == CgroupMode::V2 {
-        // This is no error, as in Docker, because many Compose files from the time of cgroup v1 have these
-        // settings.
+        // As in Docker, this is not an error, because many Compose files from the time of cgroup v1 have
+        // these settings.
         tracing::warn!("ignoring mem_swappiness and oom_kill_disable of a container: they need cgroup v1");
         has_v1_settings = false;
     }

@@ -249,7 +249,7 @@ impl Addition {
         format!("{} ({}): {install}{step}", shell.name, facts.get("hostname"))
     }
 
-    /// Points out the machine's other addresses. The chosen address is that of the default route, which on a
+    /// Points out the machine's other addresses. The chosen address belongs to the default route, which on a
     /// cloud machine usually leads to the internet, and not to the private network.
     fn describe_other_addresses(&self) -> Option<String> {
         let Machine { shell, facts } = &self.machine;

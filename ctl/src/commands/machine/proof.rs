@@ -1,4 +1,4 @@
-//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so the
+//! Verifies that a machine is the member that it claims to be. Ids and certificates are not secret, so the
 //! machine has to sign a random challenge with its private key (proof of possession).
 //!
 //! The signature has the format of `ssh-keygen -Y sign`, which `PROTOCOL.sshsig` of OpenSSH describes.

@@ -123,7 +123,7 @@ async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(
 /// for the remaining nodes from their label `wharf.ssh`.
 ///
 /// # Errors
-/// If a login fails, a machine is no member of this cluster, or the machine of a member is not found.
+/// If a login fails, a machine is not a member of this cluster, or the machine of a member is not found.
 async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>> {
     if let Some(unknown) = args.skip.iter().find(|name| members.nodes.iter().all(|node| node.name != **name))
     {

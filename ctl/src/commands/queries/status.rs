@@ -1,7 +1,7 @@
 //! `wharf status`: the problems of the cluster, with their reasons and remedies.
 //!
-//! The list has the worst problem first. A problem can be the consequence of another one, and is then shown
-//! below it. If the list may lack problems, its field `incomplete` says why.
+//! The list has the worst problem first. A problem can be the consequence of another problem, and is then
+//! shown below it. If the list may lack problems, its field `incomplete` says why.
 
 use crate::{
     cli::{Format, Status},
@@ -170,8 +170,8 @@ fn choose_ink(problem: &Problem) -> Ink {
     if problem.severity() == Severity::Critical { Ink::Red } else { Ink::Yellow }
 }
 
-/// Returns the last line, which counts the problems that are no consequence of another one. It begins with
-/// `start`.
+/// Returns the last line, which counts the problems that are not a consequence of another problem. It begins
+/// with `start`.
 fn summarize(list: &Problems, start: &str) -> String {
     let worst = list.problems.first().map_or(Ink::Plain, choose_ink);
     let (ink, mut verdict) = match split_consequences(&list.problems).len() {

@@ -164,7 +164,7 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     while let Some(reply) = replies.message().await? {
         match reply.reply {
             Some(Reply::Copied(image)) => print_line(&sanitize(&format!("{}: pushed {image}", reply.node)))?,
-            // This reports an image that only a rollback would need, so it is no failure.
+            // This reports an image that only a rollback would need, so it is not a failure.
             Some(Reply::Progress(text)) => eprintln!("warning: cannot restore {}", sanitize(&text)),
             Some(Reply::Error(text)) => {
                 eprintln!("error: cannot restore {}", sanitize(&text));

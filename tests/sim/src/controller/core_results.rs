@@ -16,9 +16,9 @@ use wharf_controller::{
 /// are ignored if the controller has lost or restarted its leadership meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposer {
-    /// Orchestrators.
+    /// The orchestrators proposed the command.
     Orchestrator(u64),
-    /// Scheduler.
+    /// The scheduler proposed the command.
     Scheduler(u64),
     /// Dispatcher, with the number of its proposal.
     Dispatcher(u64, u64),

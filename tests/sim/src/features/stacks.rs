@@ -119,7 +119,7 @@ pub struct ServicePlan {
 pub struct Blueprint {
     /// Name of the project, and of its main stack.
     pub project: &'static str,
-    /// Services.
+    /// Services of the project, by their role.
     pub services: BTreeMap<Role, ServicePlan>,
     /// Settings with which all services that have releases follow new images.
     pub image_policy: Option<ImagePolicy>,

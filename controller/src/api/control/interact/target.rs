@@ -69,7 +69,7 @@ pub(super) fn starts_container(what: &What) -> bool {
 pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(), Status> {
     let task = target.task.and_then(|id| state.task(id));
     let Some(service) = task.and_then(|task| state.service(task.service)) else { return Ok(()) };
-    // The messages begin like those of Docker, because Docker's clients search for these words.
+    // The messages begin like Docker's messages, because Docker's clients search for these words.
     state
         .check_ports(service)
         .map_err(|conflict| Status::failed_precondition(format!("port is already allocated: {conflict}")))?;
@@ -99,7 +99,7 @@ fn is_about_to_start(state: &State, target_name: &str) -> bool {
     }
 }
 
-/// Returns why the scheduler finds no node for the target's service, or `None` if the lack of a node is no
+/// Returns why the scheduler finds no node for the target's service, or `None` if the lack of a node is not a
 /// reason to give up.
 fn explain_unplaced(state: &State, target_name: &str) -> Option<String> {
     let service_id = match ServiceOrTask::find(state, target_name).ok()? {

@@ -66,7 +66,7 @@ impl std::str::FromStr for UpdateKey {
 
 /// Zone at its primary server.
 struct Zone {
-    /// `HOST:PORT`.
+    /// Address of the primary server, as `HOST:PORT`.
     server: String,
     key: UpdateKey,
     name: Name,

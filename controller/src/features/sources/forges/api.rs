@@ -233,7 +233,7 @@ fn parse_url(text: &str) -> Result<Url> {
 /// pipeline of the commit, which is wrong in two cases:
 ///
 /// * An `earlier` status is still running. It can only be ended in its own pipeline.
-/// * The newest pipeline is that of a merge request. It must not fail because the deployment of a branch
+/// * The newest pipeline belongs to a merge request. It must not fail because the deployment of a branch
 ///   fails.
 fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
     let is_running = |known: &&Value| known["status"] == "running" && known["pipeline_id"].is_u64();

@@ -329,7 +329,7 @@ fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartP
     RestartPolicy { condition, ..template.restart.clone() }
 }
 
-/// Returns the container spec of a task. It differs from that of its template in two ways:
+/// Returns the container spec of a task. It differs from the spec in its template in two ways:
 ///
 /// * It has the networks that the task has joined since its start, and lacks those that it has left.
 /// * It lacks a requested address that has become the service's virtual IP, because a task cannot have that

@@ -24,7 +24,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 /// may be stopped.
 struct ConnectableTask<'a> {
     task: &'a Task,
-    /// `shop/web.3`
+    /// Name of the task, such as `shop/web.3`.
     name: String,
     node: &'a Node,
     service: &'a Service,

@@ -255,8 +255,8 @@ impl<'a> NetworkAllocator<'a> {
             .chain(self.node_addresses().map(|(_, address)| Subnet::new(address, 16)))
             .filter(|taken| taken.overlaps(pool))
             .collect();
-        // Prefix lengths to try: first that of the smallest subnet with enough room, then those of smaller
-        // subnets, whose prefixes are longer.
+        // Prefix lengths to try: first the length for the smallest subnet with enough room, then the lengths
+        // for smaller subnets, whose prefixes are longer.
         let prefixes = match driver {
             NetworkDriver::Bridge => BRIDGE_PREFIX..=BRIDGE_PREFIX,
             NetworkDriver::Overlay | NetworkDriver::Cni => {

@@ -68,7 +68,7 @@ fn reuse_old_numbers(
     dynamic_ports: PortRange,
 ) {
     let Some(existing) = state.service_named(name) else { return };
-    // A number that the user has now chosen for a port cannot be reused for another one.
+    // A number that the user has now chosen for a port cannot be reused for another port.
     let chosen_numbers: BTreeSet<_> = list_port_numbers(container).collect();
     let old_ports = existing.spec.template.container.ports.iter();
     let mut reusable: Vec<(&Port, u16)> = old_ports

@@ -52,7 +52,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
         let id = existing.map_or(ServiceId(state.next_id()), |service| service.id);
         let wanted = [(name, &spec.template.container)];
-        // The service's own present ports are replaced, so only those of other services can conflict.
+        // The service's own present ports are replaced, so only the ports of other services can conflict.
         let keeps_ports = |other: &Service| other.id != id;
         crate::state::networks::ports::check_conflicts(state, wanted.into_iter(), keeps_ports)?;
         let changed = match existing {

@@ -211,7 +211,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
     })
 }
 
-/// Returns the deployment that `step` can apply to. `phase` is that of the stack's trial.
+/// Returns the deployment that `step` can apply to. `phase` is the phase of the stack's trial.
 fn find_deployment_for_step<'a>(
     stack: &'a SourceStack,
     phase: TrialPhase,
@@ -303,7 +303,7 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
 /// Returns a new trial, with the present stack as its fallback.
 fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
     // The source has applied a commit (`services`), that commit has failed (no `running`), and nobody has
-    // repaired the stack by hand. Such a stack is no useful fallback.
+    // repaired the stack by hand. Such a stack is not a useful fallback.
     let is_broken = stack.running.is_none()
         && stack.services.is_some()
         && list_changes_by_hand(state, name, stack).is_empty();

@@ -89,7 +89,7 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
         for volume in volumes {
             volume_events.extend(volume_moves::finish(&volume.name, number, complete).derive_events(state)?);
         }
-        // The task's events precede those of the volumes, because a node does not delete a volume of a task
+        // The task's events precede the volumes' events, because a node does not delete a volume of a task
         // that it still has.
         let mut events = match (moving, complete) {
             (None, true) => return Err(Rejection::Conflict("the move has already ended".to_owned())),

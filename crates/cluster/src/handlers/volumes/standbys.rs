@@ -210,7 +210,8 @@ fn find_unit<'a>(state: &'a State, volume: &Volume) -> Option<Unit<'a>> {
 pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)?;
     let order = &unit.record.order;
-    // A drain requests the move of each volume of the unit, so a move that has begun or ended is no error.
+    // A drain requests the move of each volume of the unit, so a move that has begun or ended is not an
+    // error.
     if order.writer == to || (order.standby == Some(to) && order.phase == StandbyPhase::Handover) {
         return Some(Ok(Vec::new()));
     }

@@ -20,7 +20,7 @@ use crate::{
 const MAX_NUMBERS: usize = 16;
 
 /// Returns the number of the change whose events are being applied. That is the stack's present version,
-/// because the stack's event is applied before those of its services.
+/// because the stack's event is applied before the events of its services.
 fn find_number(state: &State, name: &ServiceName) -> u64 {
     state.stack(&name.stack).map_or(0, |stack| stack.version)
 }

@@ -182,7 +182,7 @@ fn create_service(state: &mut State, id: ServiceId, name: &ServiceName, spec: &A
     state.services.insert(id, Arc::new(service));
 }
 
-/// Replaces the index entries of a service's present spec by those of `spec`.
+/// Replaces the index entries of a service's present spec with the entries of `spec`.
 fn reindex_service(state: &mut State, id: ServiceId, spec: &ServiceSpec) {
     let Some(service) = state.services.get(&id).cloned() else { return };
     state.remove_dependencies(&service.name, &service.spec);

@@ -263,7 +263,7 @@ fn create_task(
     advance_next_id(state, id.0);
     let restarts = count_restarts(state, service, slot, template_version);
     // A job with parameters or with a schedule runs many times. The previous task of the slot may belong to
-    // an earlier run, and then this task is no restart.
+    // an earlier run, and then this task is not a restart.
     let restarts = if restarts > 0 && begins_run(state, id, service, slot) { 0 } else { restarts };
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {

@@ -66,8 +66,8 @@ pub(super) fn convert_mounts(
     // Empty for the driver `local`.
     let plugin = volumes::find_plugin(&host.volume_driver);
     let mut name_anonymous_volume = || {
-        // With `--rm`, the volume is to be removed together with the task, so it stays without a name. That
-        // is not possible with a plugin, which only named volumes can have.
+        // With `--rm`, the volume must be removed together with the task, so it stays without a name. That is
+        // not possible with a plugin, which only named volumes can have.
         if host.auto_remove && plugin.is_empty() {
             return None;
         }

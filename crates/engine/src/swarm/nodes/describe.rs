@@ -64,7 +64,7 @@ impl Node {
             },
             "Status": { "State": state, "Message": message, "Addr": address },
         });
-        // A demoted controller is no manager: clients see it as a worker.
+        // A demoted controller is not a manager: clients see it as a worker.
         if let Some(manager) = self.manager() {
             value["ManagerStatus"] = json!({
                 "Leader": manager.role == "leader",

@@ -69,7 +69,7 @@ omit_defaults! {
         pub(in crate::swarm) open_stdin: bool,
         pub(in crate::swarm) read_only: bool,
         pub(in crate::swarm) mounts: Vec<MountRequest>,
-        /// Nanoseconds.
+        /// Time between the stop signal and `SIGKILL`, in nanoseconds.
         pub(in crate::swarm) stop_grace_period: Option<i64>,
         pub(in crate::swarm) healthcheck: Option<Healthcheck>,
         /// Entries of the file `/etc/hosts`: `10.0.0.1 name`.

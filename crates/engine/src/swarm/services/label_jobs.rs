@@ -84,7 +84,7 @@ impl ExistingServices {
     /// Returns the jobs in the labels of `spec`, which is one version of the labelled service.
     fn parse_jobs(&self, spec: &ServiceSpec) -> OfeliaJobs {
         // A label can name a container, such as `shop-web-1`, which is resolved to its service. The declared
-        // jobs themselves are no candidates.
+        // jobs themselves are not candidates.
         let is_candidate =
             |short_name: &str| self.find(short_name).is_some_and(|service| !self.is_declared_job(service));
         let find_service =

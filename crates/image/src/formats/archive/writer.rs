@@ -251,7 +251,7 @@ pub(crate) fn read_image_attributes(path: &Path) -> io::Result<Vec<(String, Vec<
 }
 
 /// Returns the attributes of `read_image_attributes`, and also all `user.` and `trusted.` attributes, sorted.
-/// These include overlayfs's own attributes. Exact copies, such as those of volumes, can keep them, because
+/// These include overlayfs's own attributes. Exact copies, such as copies of volumes, can keep them, because
 /// no layer is created from such a copy. Symbolic links are followed.
 pub(crate) fn read_all_attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     read_attributes(path, |name| {

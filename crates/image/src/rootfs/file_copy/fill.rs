@@ -131,7 +131,7 @@ fn move_complete_copy(target: &File) -> io::Result<bool> {
         .and_then(|names| names.iter().try_for_each(|name| move_entry(&copy, name, target)));
     match moved {
         // Either another process has finished the work and deleted the copy, or this process cannot write
-        // (`ROFS`) and leaves the work to another one.
+        // (`ROFS`) and leaves the work to another process.
         Err(Errno::NOENT | Errno::STALE | Errno::ROFS) => return Ok(false),
         moved => moved?,
     }

@@ -82,7 +82,7 @@ impl FileHandle {
     /// Returns the target of a symbolic link.
     ///
     /// # Errors
-    /// If the file is no such link.
+    /// If the file is not a symbolic link.
     pub fn read_link(&self) -> io::Result<PathBuf> {
         let target = readlinkat(&self.fd, "", Vec::new())?;
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))

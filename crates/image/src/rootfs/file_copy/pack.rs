@@ -17,7 +17,7 @@ const MAX_DEPTH: usize = 512;
 /// Treatment of file systems that are mounted below the packed directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MountedContent {
-    /// Their files are packed, except for those of virtual file systems such as proc.
+    /// Their files are packed, except for the files of virtual file systems such as proc.
     Included,
     /// Only the mount point is packed, as an empty directory or an empty file.
     Skipped,

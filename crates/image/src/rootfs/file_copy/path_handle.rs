@@ -53,7 +53,7 @@ impl FileHandle {
     /// Returns the target of a symbolic link.
     ///
     /// # Errors
-    /// If the file is no such link.
+    /// If the file is not a symbolic link.
     pub fn read_link(&self) -> io::Result<PathBuf> {
         self.path.read_link()
     }

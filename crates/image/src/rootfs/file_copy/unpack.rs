@@ -452,8 +452,8 @@ impl Unpacker<'_> {
             }
         }
         match fsetxattr(file, name, value, XattrFlags::empty()) {
-            // Some file systems do not support user attributes. Programs cannot rely on them, so that is no
-            // error.
+            // Some file systems do not support user attributes. Programs cannot rely on them, so that is not
+            // an error.
             Err(Errno::NOTSUP) if is_user_attribute => Ok(()),
             result => result.map_err(|e| target.system_error(e)),
         }

@@ -119,7 +119,7 @@ fn create_directory(from: &Path, to: &Path, relative: &Path) -> io::Result<()> {
     // As in overlayfs, the root cannot be opaque.
     let hides_layers_below = overlay::is_opaque(from)? && !is_root;
     match existing {
-        // The directory is merged with that of the layers below.
+        // The directory is merged with the same directory in the layers below.
         Some(existing) if existing.is_dir() && !hides_layers_below => {}
         Some(_) => {
             remove_existing(to)?;

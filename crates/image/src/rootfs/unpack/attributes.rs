@@ -144,8 +144,8 @@ pub(super) fn set_extended_attributes<'a>(
     for (name, value) in attributes {
         match fsetxattr(file.as_fd(), &**name, value, XattrFlags::empty()) {
             Ok(()) => {}
-            // Some file systems do not support user attributes. Programs cannot rely on them, so that is no
-            // error.
+            // Some file systems do not support user attributes. Programs cannot rely on them, so that is not
+            // an error.
             Err(Errno::OPNOTSUPP) if name.starts_with(b"user.") => {}
             Err(e) => return Err(e),
         }

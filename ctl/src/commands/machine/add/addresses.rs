@@ -68,9 +68,9 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     }
     update_context(client, |contexts, name| {
         let reported = members.list_addresses();
-        // Record which addresses the cluster itself reports. Without this record, the next command could take
-        // the outer addresses for those of removed controllers, and drop them (`merge_addresses` in
-        // `context_updates.rs`).
+        // Record which addresses the cluster itself reports. Without this record, the next command could
+        // mistake the outer addresses for the addresses of removed controllers, and drop them
+        // (`merge_addresses` in `context_updates.rs`).
         contexts.save_reported_addresses(name, &reported)?;
         let mut context = contexts.load(name)?;
         let known = std::mem::take(&mut context.addresses);

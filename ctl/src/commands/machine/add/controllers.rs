@@ -42,7 +42,7 @@ pub(super) fn describe_plan(
 ) -> Result<Option<String>> {
     let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
     let creates_cluster = members.is_none();
-    // A new cluster starts with one controller, on the first machine. So that machine is no candidate.
+    // A new cluster starts with one controller, on the first machine. So that machine is not a candidate.
     let controller_count = members.map_or(1, |members| members.controllers.len());
     let missing = target_count.saturating_sub(controller_count);
     if missing == 0 {

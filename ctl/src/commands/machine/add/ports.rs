@@ -2,8 +2,8 @@
 //! installed.
 //!
 //! Two kinds of firewalls can be in the way. The rules of a machine's own firewall can be read, and the
-//! missing ones (its `Gaps`) are added. A firewall between the machines, such as that of a cloud, can only be
-//! detected by sending packets. So the ports are probed in two rounds:
+//! missing ones (its `Gaps`) are added. A firewall between the machines, such as a cloud's firewall, can only
+//! be detected by sending packets. So the ports are probed in two rounds:
 //!
 //! 1. `check`, before the user confirms: the ports that the machines' own firewalls already allow.
 //! 2. `apply`, after adding the rules: the ports that these rules have opened.
@@ -387,7 +387,7 @@ impl Party<'_> {
             names.join(", "),
             self.host.address
         );
-        // Two closed ports stop the command: that of the controller, and that of the tunnel within one /24
+        // Two closed ports stop the command: the controller's port, and the tunnel's port within one /24
         // subnet. Between other subnets, NAT may be the cause, and then the nodes find another way.
         let shares_subnet =
             sources.iter().any(|host| host.address.octets()[..3] == self.host.address.octets()[..3]);
@@ -396,8 +396,8 @@ impl Party<'_> {
     }
 }
 
-/// Predicts the addresses, roles and proxy ports of a machine that is no node yet. `is_first` is true for the
-/// first machine of a new cluster. Returns `None` if the machine has no IPv4 address.
+/// Predicts the addresses, roles and proxy ports of a machine that is not a node yet. `is_first` is true for
+/// the first machine of a new cluster. Returns `None` if the machine has no IPv4 address.
 async fn create_host(addition: &Addition, is_first: bool, proxy: Option<&ProxyDescription>) -> Option<Host> {
     let Machine { shell, facts } = &addition.machine;
     let address: Ipv4Addr = addition.address.parse().ok()?;

@@ -16,7 +16,7 @@ const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Display of the progress of services on standard error.
 pub struct Display {
-    /// `None` if standard error is no terminal. Then lines are printed instead.
+    /// `None` if standard error is not a terminal. Then lines are printed instead.
     bars: Option<MultiProgress>,
     services: BTreeMap<String, ServiceDisplay>,
 }
