@@ -49,7 +49,7 @@ const RECORDED_HEADER: &str = "wharf-audited";
 
 /// Returns whether the cluster has an audit log.
 pub(crate) fn is_enabled(state: &State) -> bool {
-    state.level() >= Level::FIFTH
+    state.level() >= Level::AUDIT_LOG
 }
 
 /// Returns an entry about an object of the whole cluster.

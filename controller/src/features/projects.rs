@@ -131,7 +131,7 @@ impl ProjectApi for ProjectService {
         check_name("stack", &stack)?;
         let state = call.read_latest().await?.state;
         // Below this feature level, no project is stored. The answer is empty, so it needs no audit entry.
-        if state.level() < Level::SIXTH {
+        if state.level() < Level::PROJECT_FILES {
             call.rights().check(Action::Deploy, &stack).map_err(refuse)?;
             return Ok(Response::new(ReadProjectResponse::default()));
         }

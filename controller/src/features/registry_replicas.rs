@@ -49,7 +49,7 @@ pub(crate) async fn handle_report(
         return Ok(None);
     }
     // Roles exist from feature level 7 on.
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::REGISTRY_STANDBYS {
         return Ok(None);
     }
     let sessions = find_sessions(core)?;

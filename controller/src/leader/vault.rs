@@ -90,7 +90,7 @@ async fn distribute_key(
     let state = core.published.state();
     let Some(info) = state.cluster() else { return Ok(true) };
     // Secrets need the third feature level.
-    if state.level() < Level::THIRD {
+    if state.level() < Level::SECRETS {
         return Ok(true);
     }
     // `info.vault` is the id of the key. It is empty until most of the voters have the key.

@@ -297,5 +297,5 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
 /// `None` for invalid settings, which the controllers report.
 fn find_volume_level(spec: &VolumeSpec) -> Option<Level> {
     let level = convert_volume_spec(spec.clone()).ok()?.level();
-    (level >= Level::FIFTH).then_some(level)
+    (level >= Level::EXTENDED_VOLUME_SPECS).then_some(level)
 }

@@ -39,8 +39,11 @@ use crate::{
 pub(crate) fn create_record(state: &State, volume: &Volume) -> CsiVolume {
     let cluster = state.cluster().map_or("", |cluster| &cluster.id);
     // Below feature level 6, all replicas must compute the name that older versions do.
-    let create_key =
-        if state.level() >= Level::SIXTH { keys::create_volume_key } else { keys::create_plain_key };
+    let create_key = if state.level() >= Level::CSI_VOLUME_KEYS {
+        keys::create_volume_key
+    } else {
+        keys::create_plain_key
+    };
     // The key is the volume's name in the driver. The cluster and the time make it unique.
     let key = create_key(&volume.name, &format!("{cluster} {} {}", volume.name, state.now().0));
     // A volume that names existing storage (`x-wharf-id`) is not created, so its handle is known at once.

@@ -4,6 +4,10 @@
 //! of the cluster is part of the state. This level rises when every controller has reported that it supports
 //! a higher one, and never falls. Commands of a higher level are proposed only after that. The effect of a
 //! command of a lower level must not change, because replicas of different versions apply it.
+//!
+//! `features` names the level of each feature, for use in conditions.
+
+mod features;
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -104,7 +104,7 @@ impl Routing {
     /// Derives the routes of a state. There are none before feature level 5, which introduced the proxies.
     #[must_use]
     pub fn derive(state: &State) -> Routing {
-        if state.level() < Level::FIFTH {
+        if state.level() < Level::ROUTES {
             return Routing::default();
         }
         let mut routing = builder::build(state);

@@ -160,7 +160,8 @@ impl Scaler {
             let is_explained_by_obstacle = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
             let is_kept_awake = can_sleep && observation.replicas > 0;
             let awake_reason =
-                if is_kept_awake && !is_explained_by_obstacle && state.level() >= Level::SEVENTH {
+                if is_kept_awake && !is_explained_by_obstacle && state.level() >= Level::SCALING_EXPLANATIONS
+                {
                     describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
                 } else {
                     String::new()
@@ -222,7 +223,7 @@ impl Observation {
             Some(ScalingObstacle::Quota)
         } else if need.tasks > policy.max {
             Some(ScalingObstacle::Maximum)
-        } else if wanted < replicas && service.runs_canary() && state.level() >= Level::SEVENTH {
+        } else if wanted < replicas && service.runs_canary() && state.level() >= Level::SCALING_EXPLANATIONS {
             Some(ScalingObstacle::Canary)
         } else if replicas > 0 {
             need.doubt

@@ -142,7 +142,7 @@ impl AuditApi for AuditService {
     ) -> Result<Response<Self::ReadAuditStream>, Status> {
         let state = self.core.read_latest().await?.state;
         if !is_enabled(&state) {
-            return Err(WriteError::Level { needed: Level::FIFTH, cluster: state.level() }.into());
+            return Err(WriteError::Level { needed: Level::AUDIT_LOG, cluster: state.level() }.into());
         }
         let (client, stream) = mpsc::channel(2);
         let core = self.core.clone();

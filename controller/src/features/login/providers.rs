@@ -231,7 +231,7 @@ async fn store_account(
         secret: Some(AccountSecret {
             hash: applicant.subject.clone(),
             expires: None,
-            issued: (!provider.is_for_jobs && state.level() >= Level::SIXTH).then_some(issued),
+            issued: (!provider.is_for_jobs && state.level() >= Level::LOGIN_ISSUE_TIMES).then_some(issued),
         }),
         provider: provider_name.to_owned(),
     };

@@ -145,7 +145,7 @@ fn prepare_target(call: &Call, state: &State, request: &AddTargetRequest) -> Res
         owner: find_owner(call),
         // An admin's target has no owner, so the admin's name is recorded here. The field exists from feature
         // level 7 on.
-        added_by: if call.rights().is_admin() && state.level() >= Level::SEVENTH {
+        added_by: if call.rights().is_admin() && state.level() >= Level::NOTIFICATION_DETAILS {
             call.actor.name.to_string()
         } else {
             String::new()

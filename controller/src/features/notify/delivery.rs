@@ -119,7 +119,7 @@ async fn record(
     }
     let change = match result {
         // Below feature level 7, a partial delivery is recorded as a success.
-        Ok(Delivered::Partly(_)) if core.published.state().level() >= Level::SEVENTH => {
+        Ok(Delivered::Partly(_)) if core.published.state().level() >= Level::NOTIFICATION_DETAILS => {
             NotifyChange::PartialDelivery { name, number, reason: reason.to_owned() }
         }
         Ok(_) => NotifyChange::Attempt { name, result: Ok(number) },

@@ -121,7 +121,7 @@ impl<'a> Staging<'a> {
         let state = self.contents.state;
         let has_agent_support =
             state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
-        state.level() >= Level::SEVENTH
+        state.level() >= Level::PROJECT_DIRECTORIES
             && (has_agent_support || state.list_directory_volumes(self.contents.stack).next().is_some())
     }
 

@@ -90,7 +90,7 @@ impl StagedProject {
         check_project(&project)?;
         let stack = spec.name.clone();
         let mut staged = StagedProject { stack: stack.clone(), ..StagedProject::default() };
-        if state.level() < Level::SIXTH {
+        if state.level() < Level::PROJECT_FILES {
             staged.leave_mounts(state, &project)?;
             return Ok(staged);
         }
@@ -134,7 +134,7 @@ impl StagedProject {
     fn leave_mounts(&mut self, state: &State, project: &v1::Project) -> Result<(), Status> {
         for offer in project.mounts.iter().filter(|offer| offer.meaning() == Meaning::Project) {
             if offer.is_chosen {
-                return Err(WriteError::Level { needed: Level::SIXTH, cluster: state.level() }.into());
+                return Err(WriteError::Level { needed: Level::PROJECT_FILES, cluster: state.level() }.into());
             }
             let text = format!(
                 "{} is a path of the node, because files are uploaded only once every controller is upgraded",

@@ -130,7 +130,7 @@ impl<'a> Versions<'a> {
     /// Builds the listing that is stored for the files `tree`, which replace the files `before`. Returns its
     /// version.
     fn add_new_version(&mut self, before: &ProjectListing, tree: &ProjectListing) -> Result<String, Status> {
-        let entries = if self.contents.state.level() < Level::SEVENTH {
+        let entries = if self.contents.state.level() < Level::PROJECT_DIRECTORIES {
             // Older controllers store no owners and times. All controllers must compute the same version for
             // the same files, so leave them out here too.
             tree.entries.iter().map(remove_details).collect()

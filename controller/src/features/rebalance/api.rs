@@ -52,7 +52,7 @@ pub(crate) async fn plan(
     let state = call.read_latest().await?.state;
     // Below this feature level, only live moves are possible. Fail now, and not after the user has confirmed
     // the plan.
-    if !request.live && state.level() < Level::SIXTH {
+    if !request.live && state.level() < Level::REBALANCING {
         return Err(Status::failed_precondition(
             "this cluster cannot rebalance yet: upgrade all controllers first",
         ));

@@ -87,8 +87,8 @@ async fn create(
     due: Option<Timestamp>,
     choose_access: ChooseAccess,
 ) -> Result<()> {
-    if job.core.published.state().level() < Level::FIFTH {
-        bail!("backups need feature level {}: upgrade all controllers", Level::FIFTH);
+    if job.core.published.state().level() < Level::BACKUPS {
+        bail!("backups need feature level {}: upgrade all controllers", Level::BACKUPS);
     }
     job.lock_resources(volumes.iter().flat_map(JobVolume::list_resources).collect()).await;
     let mut results = Results { job, due, by_volume: BTreeMap::new() };
@@ -221,7 +221,8 @@ pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
 
 /// Records the result of a backup. From feature level 6 on, a successful backup also names its repository.
 async fn record(job: &Job, name: &str, due: Option<Timestamp>, result: BackupResult, repository: &str) {
-    let is_named = result.id.is_some() && job.core.published.state().level() >= Level::SIXTH;
+    let is_named =
+        result.id.is_some() && job.core.published.state().level() >= Level::BACKUP_REPOSITORY_NAMES;
     let repository = if is_named { repository.to_owned() } else { String::new() };
     // An error can be ignored. Either the volume was removed, or the leader has changed, and the next leader
     // repeats a backup that is due.

@@ -186,7 +186,7 @@ async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {
 
 /// Records the result of a check with these volumes. The state supports that from feature level 6 on.
 pub(super) async fn record_check(job: &Job, names: Vec<String>, failure: Option<&Error>) {
-    if job.core.published.state().level() >= Level::SIXTH {
+    if job.core.published.state().level() >= Level::REPOSITORY_CHECKS {
         let check = RepositoryCheck {
             at: job.core.proposer.now(),
             failure: failure.map(|reason| format!("{reason:#}").into()),

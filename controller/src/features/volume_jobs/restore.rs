@@ -73,7 +73,9 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     }
     // Declare that the node has the right data. This resumes paused backups, and assigns a volume without a
     // node to this node.
-    if matches!(origin, Origin::Backup(_)) && job.core.published.state().level() >= Level::SIXTH {
+    if matches!(origin, Origin::Backup(_))
+        && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE
+    {
         for volume in volumes {
             job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
                 anyhow!(
@@ -153,8 +155,8 @@ async fn swap_data(agents: &mut [OpenVolume<'_>], snapshot: &str) -> Result<()> 
 fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     let state = job.core.published.state();
     volumes.iter().filter(|volume| volume.is_elsewhere).try_for_each(|volume| {
-        if state.level() < Level::SIXTH {
-            bail!("--node needs feature level {}: upgrade all controllers", Level::SIXTH);
+        if state.level() < Level::RESTORED_DATA_ACCEPTANCE {
+            bail!("--node needs feature level {}: upgrade all controllers", Level::RESTORED_DATA_ACCEPTANCE);
         }
         Ok(derive_events(&state, &volume.create_acceptance()).map(drop)?)
     })

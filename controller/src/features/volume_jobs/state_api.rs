@@ -27,10 +27,10 @@ pub(crate) async fn start_job(
     let sessions = require_sessions(core)?;
     let request_id = parse_request_id(&request.request_id)?;
     let state = core.published.state();
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::CLUSTER_REPOSITORY {
         return Err(Status::failed_precondition(format!(
             "a repository for the cluster needs feature level {}: upgrade all controllers",
-            Level::SEVENTH
+            Level::CLUSTER_REPOSITORY
         )));
     }
     // `location` is the address of a new repository, for the audit log.

@@ -62,7 +62,7 @@ pub fn record_author(
 
 /// Specs have no author below feature level 6.
 fn stores_authors(state: &State) -> bool {
-    state.level() >= Level::SIXTH
+    state.level() >= Level::AUTHORS
 }
 
 /// Returns whether `new` needs no other rights than `old`: both are equal in all settings that are later

@@ -48,7 +48,7 @@ struct Group {
 #[must_use]
 pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
     // Results of checks cannot be recorded below feature level 6.
-    if state.level() < Level::SIXTH {
+    if state.level() < Level::REPOSITORY_CHECKS {
         return Vec::new();
     }
     let mut groups: BTreeMap<GroupKey<'_>, Group> = BTreeMap::new();

@@ -30,7 +30,11 @@ pub fn choose_default_fs_type<'a>(state: &State, volume: &'a Volume, origin: &Cs
     // Several drivers have an option such as `fsType`. A default in the request would override it.
     let is_chosen = spec.is_some_and(|spec| !spec.fs_type.is_empty())
         || volume.spec.options.keys().any(|key| key.to_ascii_lowercase().ends_with("fstype"));
-    if may_be_disk && !is_chosen && state.level() >= Level::SIXTH { DEFAULT_FS_TYPE } else { "" }
+    if may_be_disk && !is_chosen && state.level() >= Level::CSI_DEFAULT_FS_TYPE {
+        DEFAULT_FS_TYPE
+    } else {
+        ""
+    }
 }
 
 /// Returns the parameters for the snapshots of a volume. The volume's own `driver_opts` are not passed on,

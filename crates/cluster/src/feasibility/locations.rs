@@ -315,7 +315,7 @@ impl<'a> Locations<'a> {
         match candidate.slot {
             Slot::Replica(_) => drop(self.add_placement(candidate, node)),
             // `add_placement` records nothing below this level either.
-            Slot::Node(_) if self.state.level() < Level::THIRD => {}
+            Slot::Node(_) if self.state.level() < Level::VOLUMES => {}
             Slot::Node(_) => {
                 self.node_subnets.add_placement(&candidate.template.container, node, &mut Vec::new());
             }
@@ -327,7 +327,7 @@ impl<'a> Locations<'a> {
     pub fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
         let mut events = Vec::new();
         // Below feature level 3, only the agents manage volumes.
-        if self.state.level() < Level::THIRD {
+        if self.state.level() < Level::VOLUMES {
             return events;
         }
         let task_context =
@@ -359,7 +359,7 @@ impl<'a> Locations<'a> {
             events.push(Event::VolumePlaced { name: name.into(), node });
             // Without data on the node, the placement is only a reservation, which is undone if the task
             // never starts. Controllers below feature level 5 do not know reservations.
-            if self.state.level() >= Level::FIFTH && !has_data {
+            if self.state.level() >= Level::VOLUME_RESERVATIONS && !has_data {
                 events.push(Event::VolumeReserved { name: name.into(), node });
             }
         }

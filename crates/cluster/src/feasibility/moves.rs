@@ -82,7 +82,7 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
         !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
     // Level 7 allows moving a service that is only the target of another service's affinity. Below level 7,
     // an affinity pins both services.
-    let has_affinities = if state.level() >= Level::SEVENTH {
+    let has_affinities = if state.level() >= Level::AFFINITY_MOVES {
         !template.placement.affinities.is_empty()
     } else {
         state.has_affinities(service)

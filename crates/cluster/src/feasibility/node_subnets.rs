@@ -51,7 +51,7 @@ struct NewNodes {
 impl<'a> NodeSubnets<'a> {
     /// Starts with the subnets in `networks`.
     pub(crate) fn new(state: &State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
-        let cluster_size = (state.level() >= Level::SEVENTH).then_some(state.node_count());
+        let cluster_size = (state.level() >= Level::SMALL_NETWORKS).then_some(state.node_count());
         NodeSubnets { networks, new_nodes: BTreeMap::new(), cluster_size }
     }
 

@@ -77,7 +77,7 @@ impl<'a> Preemptor<'a> {
         // have the same version, unless the update is paused.
         let is_filled = state.slot_tasks(task.service, task.slot).any(|other| {
             let node = other.node.and_then(|node| state.node(node));
-            let must_move = || state.level() >= Level::SEVENTH && state.breaks_affinity(other);
+            let must_move = || state.level() >= Level::AFFINITY_MOVES && state.breaks_affinity(other);
             other.is_wanted()
                 && node.is_some_and(|node| !node.must_release_tasks())
                 && (service.is_paused() || (other.template_version == task.template_version && !must_move()))

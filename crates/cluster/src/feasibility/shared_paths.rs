@@ -79,7 +79,7 @@ impl<'a> SharedPaths<'a> {
         let has_directories = candidate.template.container.data_directories().next().is_some();
         // Tests activate the planted bug to prove that the simulation detects it.
         if !has_directories
-            || state.level() < Level::SEVENTH
+            || state.level() < Level::SHARED_PATHS
             || planted_bugs::is_active(Bug::DirectoriesIgnored)
         {
             return Vec::new();
@@ -93,7 +93,7 @@ impl<'a> SharedPaths<'a> {
     /// single containers (runs) are not constrained by what they read.
     fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let Slot::Replica(slot) = candidate.slot else { return Vec::new() };
-        if self.state.level() < Level::SEVENTH {
+        if self.state.level() < Level::SHARED_PATHS {
             return Vec::new();
         }
         let sources = candidate.template.container.list_read_directories();
@@ -195,7 +195,7 @@ impl State {
         let sources = written.chain(container.list_read_directories().map(|source| (source, false)));
         let sources: BTreeSet<(&str, bool)> =
             sources.filter(|(source, _)| !has_placeholder(source)).collect();
-        if sources.is_empty() || service.removing || service.is_run() || self.level() < Level::SEVENTH {
+        if sources.is_empty() || service.removing || service.is_run() || self.level() < Level::SHARED_PATHS {
             return None;
         }
         let paths = self.list_written_paths(&service.name.stack);

@@ -108,7 +108,7 @@ pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, addres
         let is_removed = existing.is_none() && state.controllers().next().is_some();
         // Older controllers lack this check. All replicas must derive the same events, so it applies only
         // from feature level 4 on.
-        if is_removed && state.level() >= Level::FOURTH {
+        if is_removed && state.level() >= Level::REMOVED_CONTROLLER_CHECK {
             return Ok(Vec::new());
         }
         let controller = Controller {
@@ -131,7 +131,7 @@ pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
         let controller = find_controller(state, id)?;
         // Older controllers lack this check. All replicas must derive the same events, so it applies only
         // from feature level 2 on.
-        if state.level() >= Level::SECOND {
+        if state.level() >= Level::LAST_VOTER_CHECK {
             check_other_voter(state, controller)?;
         }
         Ok(vec![Event::ControllerRemoved { controller: id }])
@@ -164,7 +164,7 @@ pub(crate) fn raise_level(to: Level) -> Handler<'static> {
         }
         let mut events = vec![Event::LevelRaised { level: to }];
         // Below feature level 3, only the agents know the volumes.
-        if state.level() < Level::THIRD && to >= Level::THIRD {
+        if state.level() < Level::VOLUMES && to >= Level::VOLUMES {
             events.extend(legacy::record_existing_volumes(state));
         }
         events.extend(legacy::choose_settings(state, to));

@@ -49,7 +49,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
             description: Arc::new(state.reject_foreign_keys(NodeId(state.next_id()), description)),
             joined: state.now(),
             volumes: NodeVolumes::default(),
-            encrypts_outside_site: state.level() >= Level::SIXTH,
+            encrypts_outside_site: state.level() >= Level::ENCRYPTION_OUTSIDE_SITE,
         };
         let id = node.id;
         let mut events = vec![Event::NodeRegistered { node }];
@@ -86,7 +86,7 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
         events.push(Event::NodeRemoved { node: id });
         // Older controllers lack this step. All replicas must derive the same events, so it applies only from
         // feature level 4 on.
-        if state.level() >= Level::FOURTH {
+        if state.level() >= Level::VOLUME_REMOVAL_WITH_NODE {
             // A volume that is being removed waits until its nodes have deleted the data. If only this node
             // is left, that report would never come, so the volume is removed now.
             let is_only_here = |volume: &&Arc<Volume>| {
@@ -228,7 +228,9 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
         // A ready node can have a message, for example about a full disk, which may change without its state.
         // Older controllers ignore such a change, so it is recorded only from feature level 4 on.
         let has_new_message = |node: &Node, to: NodeState, message: &str| {
-            state.level() >= Level::FOURTH && to == NodeState::Ready && node.status.message != message
+            state.level() >= Level::READY_NODE_MESSAGES
+                && to == NodeState::Ready
+                && node.status.message != message
         };
         let is_new =
             |node: &Node, to, message: &str| node.status.state != to || has_new_message(node, to, message);

@@ -179,7 +179,7 @@ fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<
         target.waiting.pop_front();
         // `dropped` counts the messages that were dropped since the target last accepted one.
         target.dropped = 0;
-        if state.level() >= Level::SEVENTH {
+        if state.level() >= Level::NOTIFICATION_DETAILS {
             let sent = SentMessage {
                 number: oldest.number,
                 at: state.now(),

@@ -198,7 +198,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
 /// Checks that scaling a global job with a schedule suspends or resumes it.
 fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<(), Rejection> {
     // Older controllers reject the command, and all replicas must agree, so it needs feature level 6.
-    let reason = if state.level() < Level::SIXTH {
+    let reason = if state.level() < Level::SUSPENDED_SCHEDULES {
         "to suspend it, upgrade all controllers first"
     } else if number > 1 {
         "0 suspends it, and 1 resumes it"
@@ -340,7 +340,7 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
 fn is_undone(state: &State, service: &Service) -> bool {
     // Older controllers do return to the failed version, and all replicas must agree, so this applies only
     // from feature level 5 on. Tests activate the planted bug to prove that the simulation detects it.
-    state.level() >= Level::FIFTH
+    state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG
         && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback)
         && !planted_bugs::is_active(Bug::FailedVersionRestored)
 }
@@ -368,7 +368,7 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     // Relative paths that the older template mounts may have become volumes since, which it then has to
     // mount. An automatic rollback skips this, because a changed template would replace the older tasks that
     // still run.
-    if matches!(cause, Cause::Request) && state.level() >= Level::SEVENTH {
+    if matches!(cause, Cause::Request) && state.level() >= Level::PROJECT_DIRECTORIES {
         mount_current_volumes(state, service, &mut spec.template.container);
     }
     let mut template_version = to;
@@ -456,9 +456,9 @@ fn derive_automatic_rollback(
         message,
         // Older controllers know neither `is_automatic` nor `cause`, so each is only set from its feature
         // level on.
-        is_automatic: state.level() >= Level::FIFTH,
+        is_automatic: state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG,
         canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
-        cause: if state.level() >= Level::SEVENTH { cause } else { None },
+        cause: if state.level() >= Level::ROLLBACK_CAUSES { cause } else { None },
         is_accepted: false,
     };
     events.push(Event::RolloutChanged { id: service.id, rollout });

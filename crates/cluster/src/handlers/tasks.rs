@@ -97,7 +97,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
 /// that is down does if both tasks may write to the same data. With start-first updates, both rules let a
 /// task run beside the task that it replaces.
 fn uses_legacy_slot_rule(state: &State) -> bool {
-    state.level() < Level::FOURTH
+    state.level() < Level::EXCLUSIVE_DATA
 }
 
 /// Returns whether a task has to leave its node. Its replacement may then be created with the same template,
@@ -106,12 +106,12 @@ fn uses_legacy_slot_rule(state: &State) -> bool {
 /// * the node no longer meets the template's placement rules or affinities (since feature level 4)
 /// * the node is drained or shuts down (since feature level 5)
 fn is_leaving_node(state: &State, task: &Task) -> bool {
-    if state.level() < Level::FOURTH {
+    if state.level() < Level::MISPLACED_TASK_HANDOVER {
         return false;
     }
     let node = task.node.and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
-    if (state.level() >= Level::FIFTH && node.must_release_tasks()) || state.breaks_affinity(task) {
+    if (state.level() >= Level::DRAIN_HANDOVER && node.must_release_tasks()) || state.breaks_affinity(task) {
         return true;
     }
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
@@ -205,7 +205,7 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             // One command can report that a container was paused, and then that it was resumed.
             // `has_status_changes` compares with the status before the command, so it would drop the second
             // report. Therefore a report is accepted if this command has accepted one with the same state.
-            let follows_accepted_report = state.level() >= Level::FOURTH
+            let follows_accepted_report = state.level() >= Level::REPEATED_TASK_REPORTS
                 && !from.is_final()
                 && reached.get(&report.task) == Some(&report.state);
             let is_new = from.may_become(report.state)
@@ -219,7 +219,7 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
         }
         // Older controllers never undo the reservation of a volume, and all controllers must derive the same
         // events. So this begins at feature level 5.
-        if state.level() >= Level::FIFTH {
+        if state.level() >= Level::VOLUME_RESERVATIONS {
             let settled = first_use::settle(state, &events);
             events.extend(settled);
         }
@@ -249,19 +249,21 @@ impl State {
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
     let has_changes = match report.state {
         TaskState::Preparing => task.status.message != report.message,
-        TaskState::Ready => state.level() >= Level::FOURTH && task.status.message != report.message,
+        TaskState::Ready => {
+            state.level() >= Level::READY_TASK_MESSAGES && task.status.message != report.message
+        }
         TaskState::Starting | TaskState::Running => {
             let has_new_addresses = !report.addresses.is_empty() && task.status.addresses != report.addresses;
             // After a live move, the stored status has no process id until the new node reports one.
             let has_arrived =
-                state.level() >= Level::FIFTH && task.status.pid.is_none() && report.pid.is_some();
+                state.level() >= Level::LIVE_MOVES && task.status.pid.is_none() && report.pid.is_some();
             let has_new_status = task.status.paused != report.paused || task.status.message != report.message;
             let has_new_location = has_new_addresses || has_arrived;
             has_new_location || has_new_status || has_container_changes(task, report)
         }
         _ => false,
     };
-    has_changes && state.level() >= Level::THIRD && task.status.state == report.state
+    has_changes && state.level() >= Level::STATUS_UPDATES && task.status.state == report.state
 }
 
 /// Returns whether a report differs from the last one about a standalone container.

@@ -115,7 +115,7 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let services = state.services_using_volume(name);
-        if state.level() < Level::FOURTH {
+        if state.level() < Level::VOLUME_REPORTS {
             return legacy_remove(state, volume, &services, force);
         }
         volume_data::check_not_being_copied(state, volume)?;
@@ -249,7 +249,7 @@ pub(crate) fn confirm_deletion(node: NodeId, names: &[String]) -> Handler<'_> {
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     let mut events = Vec::new();
     // Below feature level 3, only the agents manage volumes.
-    if state.level() < Level::THIRD {
+    if state.level() < Level::VOLUMES {
         return Ok(events);
     }
     let stack: Arc<str> = spec.name.as_str().into();

@@ -325,7 +325,7 @@ fn is_same(first: &Variants, second: &Variants) -> bool {
 /// Returns the findings in a form that all controllers of the cluster can store.
 #[must_use]
 pub fn create_check_result(state: &State, findings: ImageFindings) -> ImageCheckResult {
-    if state.level() >= Level::SEVENTH {
+    if state.level() >= Level::IMAGE_FINDINGS {
         ImageCheckResult::Examined(Box::new(findings))
     } else if findings.restraining_label.is_empty() {
         ImageCheckResult::Found(findings.images)

@@ -16,7 +16,7 @@ use crate::{
 /// * the one-shot jobs that `service` or these services wait for
 pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     // Older controllers can update only one service in a command.
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::JOINT_IMAGE_UPDATES {
         return Vec::new();
     }
     let Some(policy) = find_policy(state, &service.spec) else { return Vec::new() };

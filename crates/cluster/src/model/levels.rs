@@ -237,7 +237,7 @@ impl ServiceSpec {
 
     /// Removes settings that controllers of `level` do not support, if the service works without them.
     pub fn lower_to(&mut self, level: Level) {
-        if level < Level::SEVENTH {
+        if level < Level::APPARMOR_PROFILES {
             // Agents are upgraded after the controllers, so they are older too. Such agents apply no AppArmor
             // profile, which is what `unconfined` asks for.
             let apparmor = &mut self.template.container.isolation.apparmor;
@@ -245,7 +245,7 @@ impl ServiceSpec {
                 *apparmor = None;
             }
         }
-        if level < Level::FIFTH {
+        if level < Level::DEFAULT_MONITOR_FLAG {
             self.update.chose_default_monitor = false;
             self.rollback.chose_default_monitor = false;
         }

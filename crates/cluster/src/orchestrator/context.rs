@@ -196,7 +196,7 @@ impl<'a> Context<'a> {
     /// * Below feature level 4, the state machine accepts no second task of the same template in a slot.
     fn keeps_misplaced_tasks(&self) -> bool {
         matches!(self.service.spec.mode, Mode::Replicated { .. } | Mode::ReplicatedJob { .. })
-            && self.state.level() >= Level::FOURTH
+            && self.state.level() >= Level::MISPLACED_TASK_HANDOVER
             && !self.is_paused()
     }
 

@@ -70,7 +70,8 @@ pub(super) fn replace_successor_first(
 pub(super) fn awaits_successor(context: &Context<'_>, task: &Task) -> bool {
     let service = context.service;
     // Below feature level 5, the state machine accepts no second task of the same template in a slot.
-    if context.state.level() < Level::FIFTH || !matches!(service.spec.mode, Mode::Replicated { .. }) {
+    if context.state.level() < Level::DRAIN_HANDOVER || !matches!(service.spec.mode, Mode::Replicated { .. })
+    {
         return false;
     }
     let is_serving = task.status.state == TaskState::Running && context.is_live(task);

@@ -25,7 +25,7 @@ pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut Rec
     let is_on_lost_node = task.node.is_some_and(|node| !context.is_reachable(node));
     let may_return = is_on_lost_node && may_have_started(context, task) && !context.must_leave_node(task);
     // Below feature level 4, some controllers do not know lost tasks.
-    if may_return && context.state.level() >= Level::FOURTH {
+    if may_return && context.state.level() >= Level::LOST_TASKS {
         changes.mark_lost(task);
     } else if task.desired == DesiredState::Ready && context.state.is_single_attempt(task) {
         // Only the desired state `Ready` proves that the attempt is unused. `Shutdown` would erase that

@@ -264,7 +264,7 @@ fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut 
     // task stops now.
     if let Some(old) = old
         && old.desired == DesiredState::Ready
-        && context.state.level() < Level::FOURTH
+        && context.state.level() < Level::EXCLUSIVE_DATA
     {
         changes.set_desired(old, DesiredState::Shutdown);
     }

@@ -116,7 +116,7 @@ fn find_delay<'a>(
     dependents: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Option<StopDelay> {
     // Below feature level 4, the state does not contain the time at which a task was asked to stop.
-    if context.state.level() < Level::FOURTH {
+    if context.state.level() < Level::STOP_TIMES {
         return None;
     }
     let mut latest_end = context.now;

@@ -341,7 +341,7 @@ pub fn record_failure(
         delay = delay.min((remaining_validity / 2).max(RETRY_DELAYS[2] * 2));
     }
     // Postponements are only stored from feature level 6 on.
-    let is_postponed = pause.is_some() && state.level() >= Level::SIXTH;
+    let is_postponed = pause.is_some() && state.level() >= Level::CERTIFICATE_POSTPONEMENTS;
     let problem = problem.chars().take(MAX_PROBLEM_LENGTH).collect();
     SiteCertificate {
         issuer,

@@ -42,8 +42,8 @@ pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, 
                 "its labels for routes have no effect, because it is a job".to_owned()
             }
             0 => continue,
-            _ if after.level() < Level::FIFTH => {
-                format!("Wharf serves routes only from feature level {} on", Level::FIFTH)
+            _ if after.level() < Level::ROUTES => {
+                format!("Wharf serves routes only from feature level {} on", Level::ROUTES)
             }
             _ if settings.ignores_traefik_labels && router_count > count_routers(false) => {
                 "only Traefik reads its labels; to let Wharf serve them: wharf proxy set --traefik-labels on"

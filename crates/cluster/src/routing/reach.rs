@@ -40,7 +40,7 @@ pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<Stri
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let has_own_network =
         container.network_mode == NetworkMode::Bridge && container.shared_namespaces.network.is_none();
-    if state.level() < Level::FIFTH || !has_own_network {
+    if state.level() < Level::ROUTES || !has_own_network {
         return false;
     }
     !container.networks.keys().any(suits_proxies)

@@ -87,7 +87,7 @@ impl<'a> Group<'a> {
         if let Some(reason) = self.find_wait() {
             let waiting: Vec<&Task> = self.tasks().collect();
             // Earlier feature levels cannot store that tasks only wait.
-            let is_wait = self.state.level() >= Level::SIXTH;
+            let is_wait = self.state.level() >= Level::DEPENDENCY_WAITS;
             let unplaced = self.describe_unplaced(&waiting, reason.into());
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;

@@ -39,7 +39,8 @@ pub(super) fn list_statuses<'a>(
 ) -> impl Iterator<Item = (&'a Service, Status)> + use<'a> {
     // Below feature level 7, no service is listed, because controllers do not know the steps `Recheck` and
     // `Conclude`.
-    let services = state.services_of(stack).take_while(move |_| state.level() >= Level::SEVENTH);
+    let services =
+        state.services_of(stack).take_while(move |_| state.level() >= Level::DEPLOYMENT_AVAILABILITY);
     services.map(move |service| (&**service, judge_availability(state, service, since, now)))
 }
 

@@ -167,7 +167,7 @@ impl State {
     fn has_unexpired_access(&self, account: &Account) -> bool {
         let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
         account.expires.is_none_or(|expires| expires > self.now)
-            && (self.level < Level::SIXTH || code_end.is_none_or(|end| end > self.now))
+            && (self.level < Level::LOCKOUT_TRACKING || code_end.is_none_or(|end| end > self.now))
     }
 
     pub(super) fn insert_holder(&mut self, holder: Arc<CertificateHolder>) {
@@ -179,7 +179,9 @@ impl State {
     pub(super) fn finish_rotation(&mut self) {
         let mut locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>> = BTreeMap::new();
         for identity in self.list_identities() {
-            if self.level >= Level::SIXTH && (identity.needs_new_authority || identity.is_locked_out) {
+            if self.level >= Level::LOCKOUT_TRACKING
+                && (identity.needs_new_authority || identity.is_locked_out)
+            {
                 locked_out.entry(identity.role).or_default().insert(identity.id, identity.admitted);
             }
         }

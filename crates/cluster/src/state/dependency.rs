@@ -90,7 +90,7 @@ fn find_wait_for(
 /// Returns whether a rollback has led a service to a version that has run before.
 fn is_restored(state: &State, service: &Service) -> bool {
     let rollout = service.rollout.as_ref().map(|rollout| rollout.state);
-    state.level() >= Level::SEVENTH
+    state.level() >= Level::CHANGE_RECORDS
         && matches!(rollout, Some(RolloutState::RollingBack | RolloutState::RolledBack))
         && service.change.baseline != Baseline::Absent
 }
@@ -117,7 +117,7 @@ fn select_versions(state: &State, service: &Service, version: u64, other: &Servi
     };
     let is_new = !has_worked && (service.has_open_update() || is_declared_later);
     // Below feature level 7, the state does not record the order of changes, so every version counts as new.
-    if is_new || state.level() < Level::SEVENTH { Versions::Newest } else { Versions::Any }
+    if is_new || state.level() < Level::CHANGE_RECORDS { Versions::Newest } else { Versions::Any }
 }
 
 /// Returns whether another service of the stack waits for `service` to complete.

@@ -127,7 +127,7 @@ impl State {
     /// Returns the events that assign the directories of `candidate` to the node that it is placed on. They
     /// are released if the task does not start.
     pub(crate) fn reserve_directories(&self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
-        if self.level() < Level::FIFTH {
+        if self.level() < Level::NODE_DIRECTORIES {
             return Vec::new();
         }
         let evidence = DirectoryEvidence::Placed;

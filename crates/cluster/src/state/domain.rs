@@ -56,13 +56,13 @@ pub fn apply(state: &mut State, event: &Event) {
     };
     // Records have an owner from feature level 6 on, and are merged from level 4 on.
     let find_owner = |state: &State| {
-        if state.level < Level::SIXTH {
+        if state.level < Level::HISTORY_OWNERS {
             return None;
         }
         domain.find_owner(state, event, &content.name).map(Arc::from)
     };
     let owner = find_owner(state);
-    let is_repeatable = state.level >= Level::FOURTH && domain.is_repeatable(state, event);
+    let is_repeatable = state.level >= Level::MERGED_HISTORY && domain.is_repeatable(state, event);
     domain.apply(state, event);
     // A removed object has its owner only before the event, and a new object only after it.
     content.stack = owner.or_else(|| find_owner(state));

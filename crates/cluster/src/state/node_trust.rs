@@ -32,7 +32,7 @@ impl State {
     /// are.
     #[must_use]
     pub fn is_trusted(&self, node: &Node) -> bool {
-        self.level < Level::SEVENTH || is_trusted(&node.labels, !self.trusted_nodes.is_empty())
+        self.level < Level::TRUSTED_NODES || is_trusted(&node.labels, !self.trusted_nodes.is_empty())
     }
 
     /// Updates the indexes of the labels that admins have set. A removed node has no labels.
@@ -62,7 +62,7 @@ impl State {
         } else {
             (self.socket_nodes.contains(&node.id), Reason::ClusterSocket)
         };
-        if is_allowed || self.level < Level::FIFTH || !mounts_socket(container) {
+        if is_allowed || self.level < Level::SOCKET_NODES || !mounts_socket(container) {
             return Ok(());
         }
         // A container that is limited to the role `view` can change nothing, so it may run on any node.
@@ -94,7 +94,7 @@ impl State {
             owners.peek().is_some() && owners.all(|(_, owner)| *owner != node)
         };
         let mut description = reported.clone();
-        if self.level >= Level::SEVENTH && list_wireguard_keys(reported).any(is_foreign) {
+        if self.level >= Level::UNIQUE_WIREGUARD_KEYS && list_wireguard_keys(reported).any(is_foreign) {
             description.wireguard_key = self
                 .node(node)
                 .map(|stored_node| stored_node.description.wireguard_key.clone())

@@ -26,7 +26,7 @@ impl State {
     }
 
     fn record_removal(&mut self, node: &Node) {
-        if self.level < Level::SEVENTH {
+        if self.level < Level::REMOVED_NODE_RECORDS {
             return;
         }
         let name = node.name.clone();
@@ -111,8 +111,8 @@ impl Domain for Nodes {
             }
             Event::NodeLabelled { node: id, .. } => Content::new("node", find_node_name(*id), "labelled", ""),
             // `trouble` is the agent's reason why its node can take no new tasks. All controllers must write
-            // the same history, and controllers of feature levels below 5 do not record this.
-            Event::NodeDescribed { node: id, description } if state.level() >= Level::FIFTH => {
+            // the same history, and those of feature levels below 5 do not record this.
+            Event::NodeDescribed { node: id, description } if state.level() >= Level::TROUBLE_HISTORY => {
                 let before = &state.node(*id)?.description;
                 if before.trouble == description.trouble {
                     return None;

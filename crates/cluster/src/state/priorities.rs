@@ -23,7 +23,7 @@ impl State {
     #[must_use]
     pub fn find_priority(&self, service: &Service) -> i32 {
         let mut priority = service.priority();
-        if !self.has_priorities() || self.level() < Level::SEVENTH {
+        if !self.has_priorities() || self.level() < Level::INHERITED_PRIORITIES {
             return priority;
         }
         let mut seen = BTreeSet::new();

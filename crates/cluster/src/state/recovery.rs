@@ -55,7 +55,7 @@ impl State {
                 let id = ControllerId(self.next_id);
                 self.next_id = self.next_id.saturating_add(1);
                 let joined = self.now;
-                if self.level >= Level::SIXTH
+                if self.level >= Level::CLUSTER_RESTORE_TIMES
                     && let Some(cluster) = &mut self.cluster
                 {
                     cluster.restores.push(joined);
@@ -89,7 +89,7 @@ impl State {
     /// this state was written. Nodes that were down at that time are not waited for.
     fn await_volume_reports(&mut self) {
         // Below this level, nodes do not report volumes.
-        if self.level < Level::FOURTH {
+        if self.level < Level::VOLUME_REPORTS {
             return;
         }
         let expected = self.nodes.values().filter(|node| node.status.state != NodeState::Down);

@@ -101,7 +101,7 @@ impl StoredResponses {
     /// the cluster.
     pub(super) fn record(&mut self, request: RequestId, now: Timestamp, outcome: Outcome, level: Level) {
         self.restore(request, now, outcome);
-        let always_kept = if level >= Level::THIRD { ALWAYS_KEPT_RESPONSES } else { 0 };
+        let always_kept = if level >= Level::MINIMUM_KEPT_RESPONSES { ALWAYS_KEPT_RESPONSES } else { 0 };
         while let Some(oldest) = self.order.front() {
             let is_old =
                 self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME);

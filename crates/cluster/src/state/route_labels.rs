@@ -27,7 +27,7 @@ pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) ->
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
     // Runs have routes only from feature level 6 on. When the level rises, the cluster decides whether the
     // labels of existing containers are meant for a Traefik that is still in use.
-    let serves_containers = state.level() >= Level::SIXTH;
+    let serves_containers = state.level() >= Level::CONTAINER_ROUTES;
     state.services().filter(move |service| {
         !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
     })

@@ -17,7 +17,7 @@ impl State {
         let has_own_rules =
             self.service(task.service).is_none_or(|service| service.is_run() || service.spec.has_runs());
         // Below this level, the state does not tell which tasks have certainly not started.
-        self.level() >= Level::SIXTH && !has_own_rules && self.has_no_restarts(task)
+        self.level() >= Level::SINGLE_ATTEMPTS && !has_own_rules && self.has_no_restarts(task)
     }
 
     /// Returns whether a task has the restart condition `none`.

@@ -68,7 +68,8 @@ impl State {
             let is_blocking = self.blocks(service, task, &claim);
             // Below feature level 4, some controllers may have an older version that applies another rule.
             is_blocking
-                || (self.level() < Level::FOURTH && self.blocks_below_level_4(service, task, claim.id))
+                || (self.level() < Level::EXCLUSIVE_DATA
+                    && self.blocks_below_level_4(service, task, claim.id))
         });
         in_same_slot.or_else(|| self.find_writer_of_removed_service(service, &claim))
     }

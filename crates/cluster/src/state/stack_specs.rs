@@ -51,7 +51,7 @@ impl State {
         declare_external_objects(&mut spec);
         // Deployments from Git store this spec in the replicated state, so all controllers must compute the
         // same spec. Those below feature level 7 do not add these secrets.
-        if self.level() >= Level::SEVENTH {
+        if self.level() >= Level::BACKUP_SECRETS_IN_SPECS {
             declare_backup_secrets(&mut spec);
         }
         spec

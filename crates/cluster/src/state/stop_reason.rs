@@ -34,7 +34,7 @@ impl State {
         }
         // Feature level 6 has added `Withdrawn`, `NodeTroubled` and `RunEnded`. Older controllers could not
         // read them.
-        let has_sixth_level = self.level() >= Level::SIXTH;
+        let has_sixth_level = self.level() >= Level::MORE_STOP_REASONS;
         if has_sixth_level && self.is_slot_reclaimed(service, task) {
             return StopReason::Withdrawn;
         }

@@ -97,7 +97,7 @@ impl State {
     fn may_use_volume(&self, template: &TaskTemplate, volume: &str) -> bool {
         // Controllers below feature level 4 assume that a placeholder never expands to an empty text, and all
         // controllers must decide alike.
-        let allow_empty = self.level() >= Level::FOURTH;
+        let allow_empty = self.level() >= Level::EMPTY_PLACEHOLDERS;
         template.container.volume_names().any(|name| expand::may_expand_to(name, volume, allow_empty))
     }
 }

@@ -168,7 +168,7 @@ impl DuplicateAgents {
         now: Duration,
     ) -> Vec<(NodeId, NodeState, String)> {
         // In clusters below feature level 4, the message of a node that stays ready cannot change.
-        if state.level() < Level::FOURTH {
+        if state.level() < Level::READY_NODE_MESSAGES {
             return Vec::new();
         }
         let mut changes = Vec::new();

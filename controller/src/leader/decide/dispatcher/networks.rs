@@ -536,7 +536,7 @@ impl DispatcherState {
         match event {
             // Agents get networks only from feature level 3 on. Levels can be skipped, so any raise to 3 or
             // higher can be the first with networks, and sends them all.
-            Event::LevelRaised { level } if *level >= Level::THIRD => {
+            Event::LevelRaised { level } if *level >= Level::NETWORKS => {
                 self.update_all_outboxes(|outbox| outbox.all_networks = true);
             }
             Event::TaskReported { report } if report.state.is_final() => self.draining.remove(report.task),

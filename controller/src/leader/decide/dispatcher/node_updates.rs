@@ -124,8 +124,8 @@ impl NodeUpdates {
     /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed
     /// again.
     pub(super) fn set_level(&mut self, level: Level) {
-        self.supports_volume_reports = level >= Level::FOURTH;
-        self.supports_directory_reports = level >= Level::FIFTH;
+        self.supports_volume_reports = level >= Level::VOLUME_REPORTS;
+        self.supports_directory_reports = level >= Level::NODE_DIRECTORIES;
         for (node, description) in std::mem::take(&mut self.unsupported) {
             // A newer description that is already waiting takes precedence.
             self.responding.entry(node).or_default().get_or_insert(description);
@@ -201,7 +201,7 @@ impl NodeUpdates {
         while commands.len() < MAX_UPDATES
             && let Some((node, conflicts)) = self.conflicts.pop_first()
         {
-            if state.level() >= Level::SEVENTH && state.are_conflicts_new(node, &conflicts) {
+            if state.level() >= Level::PROJECT_DIRECTORIES && state.are_conflicts_new(node, &conflicts) {
                 commands.push(Command::ReportConflicts { node, conflicts });
             }
         }

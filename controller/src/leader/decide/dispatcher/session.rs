@@ -173,7 +173,7 @@ impl Session {
         }
         // Network updates have to arrive before the tasks that use the networks. Networks need feature
         // level 3.
-        if context.state.level() >= Level::THIRD {
+        if context.state.level() >= Level::NETWORKS {
             let update = if outbox.full_assignment || outbox.all_networks {
                 Some(self.network_updates.build_full(context.networks))
             } else {
@@ -222,7 +222,7 @@ impl Session {
         if outbox.acknowledges_heartbeat {
             // This tells the agent whether the leader moves its tasks away when the machine shuts down. Below
             // feature level 5, the state cannot record a shutdown.
-            let releases_tasks = context.state.level() >= Level::FIFTH;
+            let releases_tasks = context.state.level() >= Level::NODE_SHUTDOWN;
             messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
         }
         // An empty message tells the node that it is no longer a candidate for the floating address.

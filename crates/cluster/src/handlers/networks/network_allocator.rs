@@ -81,7 +81,8 @@ impl<'a> NetworkAllocator<'a> {
         for network in undeclared {
             // A network that is still listed has become external, and stays. Older controllers remove it too,
             // and all replicas must agree, so it stays only from feature level 4 on.
-            if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::FOURTH {
+            if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::RELEASE_AS_EXTERNAL
+            {
                 self.release_from_stack(network, &stack);
             } else {
                 for event in derive_undeclared_network(self.state, network) {
@@ -215,7 +216,7 @@ impl<'a> NetworkAllocator<'a> {
         // Networks that were created at the Docker sockets of different nodes never meet on one node, so they
         // may overlap. Controllers below feature level 4 reject that.
         let is_separate = |other: &Network| match (creating_node(name), creating_node(&other.name)) {
-            (Some(node), Some(other)) => node != other && self.state.level() >= Level::FOURTH,
+            (Some(node), Some(other)) => node != other && self.state.level() >= Level::NODE_LOCAL_NETWORKS,
             _ => false,
         };
         let mut others = self.networks.values().filter(|other| !is_separate(other));
@@ -338,7 +339,7 @@ impl<'a> NetworkAllocator<'a> {
         };
         // From feature level 7 on, a service can get an address outside of the range for services if that is
         // full.
-        let may_overflow = self.state.level() >= Level::SEVENTH && name != INGRESS_NETWORK;
+        let may_overflow = self.state.level() >= Level::SMALL_NETWORKS && name != INGRESS_NETWORK;
         let mut address = find_free_address(network, &self.fixed_addresses);
         if address.is_none() && may_overflow {
             address = find_spare_address(network, &self.fixed_addresses);
@@ -425,7 +426,7 @@ impl<'a> NetworkAllocator<'a> {
         // standalone containers can have the same address, and the start of one fails while another container
         // runs.
         let may_share = |other: ServiceId| {
-            self.state.level() >= Level::FIFTH
+            self.state.level() >= Level::SHARED_FIXED_ADDRESSES
                 && spec.template.container.is_standalone()
                 && self.state.service(other).is_some_and(|other| other.is_standalone())
         };
@@ -466,7 +467,7 @@ impl<'a> NetworkAllocator<'a> {
         // From feature level 4 on, overlay and bridge networks support fixed addresses, which
         // `reserve_address` checks. The rest of this function rejects them for CNI networks, and applies the
         // rules below level 4: only bridge networks support them, and only in the range for tasks.
-        if network.spec.driver != NetworkDriver::Cni && self.state.level() >= Level::FOURTH {
+        if network.spec.driver != NetworkDriver::Cni && self.state.level() >= Level::FIXED_ADDRESSES {
             return Ok(());
         }
         if network.spec.driver != NetworkDriver::Bridge {
@@ -495,7 +496,7 @@ pub(super) fn check_local_network(
     network: &str,
 ) -> Result<(), Rejection> {
     // Older controllers lack this check. All replicas must agree, so it applies only from feature level 4 on.
-    if may_join(service, network) || state.level() < Level::FOURTH {
+    if may_join(service, network) || state.level() < Level::NODE_LOCAL_NETWORKS {
         return Ok(());
     }
     let node = creating_node(network).unwrap_or_default();

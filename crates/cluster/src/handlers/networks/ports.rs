@@ -40,7 +40,8 @@ pub(crate) fn assign_numbers<'a>(
     // the user has chosen a range that contains them.
     let options = &state.proxy_settings().options;
     let is_of_proxies = |number: &u16| {
-        state.level() >= Level::SIXTH && [options.http_port, options.https_port].contains(number)
+        state.level() >= Level::RESERVED_PROXY_PORTS
+            && [options.http_port, options.https_port].contains(number)
     };
     for (range, port) in unassigned {
         let mut numbers =

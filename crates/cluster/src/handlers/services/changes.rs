@@ -39,7 +39,7 @@ pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
             |event| matches!(event, Event::ServiceUpdated { id, rollout: Some(_), .. } if *id == service.id),
         )
     };
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::ACCEPTED_ROLLBACKS {
         return Vec::new();
     }
     let accepted = state.services_of(&spec.name).filter(|service| {
@@ -57,7 +57,7 @@ pub(super) fn extend_rollback(
     cause: Cause<'_>,
     mut events: Vec<Event>,
 ) -> Vec<Event> {
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::CHANGE_RECORDS {
         return events;
     }
     // The events are applied to a copy of the state, so that each service sees the ports and networks that

@@ -36,7 +36,7 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
 /// job that depends on it may have started since the leader's decision.
 fn has_become_needed(state: &State, service: &Service) -> bool {
     // `has_users` is a quick test whether any service depends on this one, and `find_needed` the full one.
-    state.level() >= Level::SEVENTH
+    state.level() >= Level::SLEEP_DEPENDENCY_CHECK
         && has_users(state, service)
         && find_needed(state).contains_key(&service.id)
 }

@@ -343,7 +343,7 @@ fn end_failed_trial(
         && returns_from.is_some()
     {
         match derive_events(state, &state.plan_return(&fallback)) {
-            Ok(events) if state.level() >= Level::SEVENTH => {
+            Ok(events) if state.level() >= Level::DEPLOYMENT_AVAILABILITY => {
                 stack.services = earlier_services;
                 stack.trial = Some(begin_watch(state, TrialPhase::RollingBack));
                 return Ok(convert_to_rollback(state, events));

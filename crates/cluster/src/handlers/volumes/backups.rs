@@ -45,7 +45,7 @@ pub(crate) fn record_check<'a>(names: &'a [String], check: &'a RepositoryCheck) 
 /// backups of the wrong data would make the good backups expire.
 pub(crate) fn pause(state: &State, volume: &Volume) -> Option<Event> {
     let is_needed = volume.backups.last_good.is_some() && !volume.backups.paused && !volume.removing;
-    (is_needed && state.level() >= Level::SIXTH)
+    (is_needed && state.level() >= Level::PAUSED_BACKUPS)
         .then(|| Event::BackupsPaused { name: volume.name.clone(), paused: true })
 }
 

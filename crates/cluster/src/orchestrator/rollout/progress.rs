@@ -157,7 +157,7 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
         || (task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node());
     // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
     // was stopped, which is stored only since feature level 4.
-    is_waiting && context.state.level() >= Level::FOURTH && !context.state.has_yielding_predecessor(task)
+    is_waiting && context.state.level() >= Level::STOP_TIMES && !context.state.has_yielding_predecessor(task)
 }
 
 /// Returns why the rollout has failed, or `None` if no more slots failed than the update settings tolerate.

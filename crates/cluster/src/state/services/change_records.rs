@@ -28,7 +28,7 @@ fn find_number(state: &State, name: &ServiceName) -> u64 {
 /// Returns the record of a new service.
 pub(super) fn record_creation(state: &State, name: &ServiceName, spec: &ServiceSpec) -> ChangeRecord {
     // A container of `wharf run` or `docker run` is not part of a stack's changes.
-    if state.level() < Level::SEVENTH || spec.run.is_some() {
+    if state.level() < Level::CHANGE_RECORDS || spec.run.is_some() {
         return ChangeRecord::default();
     }
     ChangeRecord {
@@ -54,7 +54,7 @@ pub(super) fn record_update(
     if !has_same_work {
         record.skipped_since = None;
     }
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::CHANGE_RECORDS {
         return record;
     }
     match rollout {
@@ -103,7 +103,7 @@ fn advance_baseline(record: &mut ChangeRecord, baseline: Baseline) {
 
 /// Returns the last task that has failed in the last update of a service.
 pub(crate) fn find_failed_task(state: &State, service: &Service) -> Option<RollbackCause> {
-    if state.level() < Level::SEVENTH {
+    if state.level() < Level::ROLLBACK_CAUSES {
         return None;
     }
     let update = service.rollout.as_ref()?;

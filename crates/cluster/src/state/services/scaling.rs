@@ -47,7 +47,7 @@ impl Domain for Scaling {
                 // The service has slept if any of its tasks has ever run. The task need not be running now,
                 // because it may be moving to another node.
                 let falls_asleep = *replicas == 0
-                    && state.level() >= Level::SEVENTH
+                    && state.level() >= Level::SLEEP_RECORDS
                     && state.tasks_of(*id).any(|task| task.status.running.is_some());
                 change(&mut state.services, id, |service| {
                     let from = count_replicas(&service.spec);

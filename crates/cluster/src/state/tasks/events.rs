@@ -141,9 +141,9 @@ impl Domain for Tasks {
             Event::TaskLost { id, lost: false } => {
                 Content::new("task", task(*id), "kept", "its node is back")
             }
-            Event::TaskLost { id, lost: true } if state.level() >= Level::FIFTH => {
+            Event::TaskLost { id, lost: true } if state.level() >= Level::TROUBLE_HISTORY => {
                 let on = state.task(*id).and_then(|task| task.node).map(node).unwrap_or_default();
-                let stays_unreplaced = state.level() >= Level::SIXTH
+                let stays_unreplaced = state.level() >= Level::SINGLE_ATTEMPTS
                     && state.task(*id).is_some_and(|task| state.has_no_restarts(task));
                 let result = if stays_unreplaced {
                     "the program may still run there"
@@ -304,7 +304,7 @@ fn begins_run(state: &State, id: TaskId, service: ServiceId, slot: Slot) -> bool
         // A run of a job with a schedule has all slots. It begins in this slot if none of the slot's tasks is
         // of that run.
         let is_in_progress = run.first_task.is_some() && !run.has_ended();
-        state.level() >= Level::SEVENTH
+        state.level() >= Level::SCHEDULED_RUN_STARTS
             && is_in_progress
             && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
     })
@@ -328,13 +328,13 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
     let Some(task) = state.tasks.get(&id) else { return };
     let is_first_stop_request = task.desired <= DesiredState::Running && desired > DesiredState::Running;
     // Below feature level 5, some controllers may have a version without the field `stop_reason`.
-    let records_reason = is_first_stop_request && state.level >= Level::FIFTH && !task.is_final();
+    let records_reason = is_first_stop_request && state.level >= Level::STOP_REASONS && !task.is_final();
     let stop_reason =
         if records_reason { Some(state.find_stop_reason(task, desired)) } else { task.stop_reason };
     if let Some(task) = get_mut(&mut state.tasks, &id) {
         task.stop_reason = stop_reason;
         // Below feature level 4, some controllers may have a version without the field `stopping`.
-        if is_first_stop_request && state.level >= Level::FOURTH {
+        if is_first_stop_request && state.level >= Level::STOP_TIMES {
             task.stopping = state.now;
         }
         task.desired = desired;
@@ -352,7 +352,7 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
 fn count_restarts(state: &State, service: ServiceId, slot: Slot, template_version: u64) -> u32 {
     // Below this level, some controllers may have a version without the field, and all must have the same
     // state.
-    if state.level() < Level::FOURTH {
+    if state.level() < Level::RESTART_COUNTS {
         return 0;
     }
     let ended_by_itself = |task: &&Arc<Task>| {
@@ -389,7 +389,8 @@ fn report_task(state: &mut State, report: &TaskReport) {
     status.node_trouble = report.node_trouble;
     status.unhealthy = report.unhealthy;
     // Below feature level 6, some controllers may have a version without the field.
-    status.never_started = level >= Level::SIXTH && report.never_started && status.started.is_none();
+    status.never_started =
+        level >= Level::SINGLE_ATTEMPTS && report.never_started && status.started.is_none();
     status.exposed_port = report.exposed_port.or(status.exposed_port);
     if let Some(container) = &report.container {
         standalone::update_status(status, report, container);

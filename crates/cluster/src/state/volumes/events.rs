@@ -216,7 +216,7 @@ impl Domain for Volumes {
 /// Records that a volume is no longer on a node. Its data may still be there.
 fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
     super::standby_events::abandon_copies(state, name, node);
-    let is_node_gone = state.level() >= Level::SEVENTH && state.node(node).is_none();
+    let is_node_gone = state.level() >= Level::REMOVED_NODE_CLEANUP && state.node(node).is_none();
     let Some(volume) = get_mut(&mut state.volumes, name) else { return };
     if is_node_gone {
         // Backups had to fail without the node. That says nothing about those on the next node.
