@@ -14,11 +14,13 @@
 //! * `existing_data`, `uploads`: plan and receive the one-time upload of the data in such a path
 //! * `in_place`: uses a directory that is already on a node, instead of uploading it
 //! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
+//! * `legacy_mounts`: handles mounts in clusters that cannot store files yet
 
 mod contents;
 mod directories;
 mod existing_data;
 mod in_place;
+mod legacy_mounts;
 mod limits;
 mod mount_kinds;
 mod node_paths;

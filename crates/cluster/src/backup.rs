@@ -6,6 +6,7 @@ mod checks;
 mod cluster_repository;
 mod coverage;
 mod labels;
+mod legacy;
 mod origin;
 mod repository;
 mod retention;

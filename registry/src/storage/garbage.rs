@@ -9,6 +9,7 @@
 mod attachments;
 mod contents;
 mod lease;
+mod legacy;
 mod repository;
 mod selection;
 mod unlinked;

@@ -41,7 +41,7 @@ use wharf_proto::{
     project::join_paths,
     v1::{
         self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
-        ProjectMount, mount, offered_mount::Meaning, project_entry::Kind,
+        ProjectMount, mount, project_entry::Kind,
     },
 };
 
@@ -126,23 +126,6 @@ impl StagedProject {
         let mut staging = Staging::new(staged, contents, project, now_seconds);
         staging.add_project(spec)?;
         Ok(StagedProject { new: staging.versions.new, ..staging.staged })
-    }
-
-    /// Below feature level 6, the cluster cannot store files, so all mounts remain paths of the nodes. Adds a
-    /// note for each mount whose files would be uploaded. Fails if the Compose file asks for that explicitly
-    /// (`is_chosen`).
-    fn leave_mounts(&mut self, state: &State, project: &v1::Project) -> Result<(), Status> {
-        for offer in project.mounts.iter().filter(|offer| offer.meaning() == Meaning::Project) {
-            if offer.is_chosen {
-                return Err(WriteError::Level { needed: Level::PROJECT_FILES, cluster: state.level() }.into());
-            }
-            let text = format!(
-                "{} is a path of the node, because files are uploaded only once every controller is upgraded",
-                offer.source
-            );
-            self.add_note(offer, text);
-        }
-        Ok(())
     }
 
     /// Writes the version of this project into the spec that will be proposed.

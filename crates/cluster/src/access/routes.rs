@@ -9,6 +9,8 @@
 //! service with a label ("limited routes"), and checks its permits each time it derives the routes. The check
 //! of a command only gives the user an early error.
 
+mod legacy;
+
 use super::{
     Privilege, Refusal, find_service_owner,
     permits::{check_privileges, is_permitted},
@@ -83,7 +85,7 @@ pub(super) fn check_routes(
     specs: &[(&str, &ServiceSpec)],
 ) -> Result<(), Refusal> {
     let settings = state.proxy_settings();
-    check_legacy_rollback(specs)?;
+    legacy::check_rollback(specs)?;
     let declarations: Vec<Declarations> =
         specs.iter().filter_map(|(name, spec)| read_route_labels(state, name, spec)).collect();
     let routers = declarations.iter().flat_map(|found| &found.routers);
@@ -120,20 +122,6 @@ fn list_borrowed_middlewares<'a>(state: &State, stack: &str, new: &'a [Declarati
         borrowed.retain(|name| !existing.iter().any(|found| found.middlewares.contains_key(*name)));
     }
     borrowed
-}
-
-/// Rejects specs that have routes, but lack the mark of `limit_routes`, so that their routes would need no
-/// permits. A user can get such a spec below feature level 6, by a rollback to a template that an admin has
-/// written.
-fn check_legacy_rollback(specs: &[(&str, &ServiceSpec)]) -> Result<(), Refusal> {
-    for (name, spec) in specs {
-        if !has_limited_routes(spec) && read_declarations(name, spec, true).is_some() {
-            return Err(Refusal(format!(
-                "this version of {name} has labels for routes, so only an admin can return to it; apply its file instead"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Checks that a user does not rename an admin's container to the host name that a forward-auth middleware

@@ -1,10 +1,11 @@
 //! Finds out to whom a backup belongs. Clusters and stacks can share a repository, and the name of a volume
 //! can be used again.
 
+use super::legacy;
 use crate::{
     access::{Action, Rights},
     ids::Timestamp,
-    model::{RUN_STACK, Volume},
+    model::Volume,
     state::State,
 };
 
@@ -62,17 +63,6 @@ impl StoredBackup {
         if !self.stack.is_empty() {
             return rights.allows(action, &self.stack);
         }
-        is_legacy_backup_allowed(rights, action, name)
-    }
-}
-
-/// Decides about a backup from before feature level 6, which does not name its stack. Volumes are named
-/// `STACK_NAME`, so `shop_eu_data` may have belonged to `shop` or to `shop_eu`, and the user needs the role
-/// in both. A name without an underscore belongs to `RUN_STACK`, the stack of all unowned objects.
-fn is_legacy_backup_allowed(rights: &Rights, action: Action, volume: &str) -> bool {
-    let mut stacks = volume.match_indices('_').map(|(end, _)| &volume[..end]).peekable();
-    match stacks.peek() {
-        Some(_) => stacks.all(|stack| rights.allows(action, stack)),
-        None => rights.allows(action, RUN_STACK),
+        legacy::is_backup_allowed(rights, action, name)
     }
 }

@@ -5,6 +5,7 @@
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 pub(super) mod connections;
+mod legacy_addresses;
 pub(super) mod network_allocator;
 pub(super) mod ports;
 pub(super) mod subnet_pool;

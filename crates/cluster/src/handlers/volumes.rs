@@ -11,6 +11,7 @@
 
 pub(super) mod backups;
 pub(super) mod csi;
+mod legacy_removal;
 pub(super) mod project_directories;
 pub(super) mod standbys;
 pub(super) mod volume_data;
@@ -116,7 +117,7 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
         let volume = find_volume(state, name)?;
         let services = state.services_using_volume(name);
         if state.level() < Level::VOLUME_REPORTS {
-            return legacy_remove(state, volume, &services, force);
+            return legacy_removal::remove(state, volume, &services, force);
         }
         volume_data::check_not_being_copied(state, volume)?;
         let record = if services.is_empty() {
@@ -133,25 +134,6 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
         events.extend(standbys::delete_on_former_nodes(state, volume));
         Ok(events)
     })
-}
-
-/// Removes a volume below feature level 4, where nodes do not report which volumes they have data of.
-/// `services` are the services that use the volume.
-fn legacy_remove(
-    state: &State,
-    volume: &Volume,
-    services: &BTreeSet<ServiceName>,
-    force: bool,
-) -> EventsResult {
-    if !services.is_empty() {
-        return Err(create_in_use_error(&volume.name, services));
-    }
-    let name = volume.name.clone();
-    // A node that has left will never report the deletion.
-    if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
-        return Ok(vec![Event::VolumeRemoved { name }]);
-    }
-    Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })
 }
 
 fn create_in_use_error(name: &str, services: &BTreeSet<ServiceName>) -> Rejection {

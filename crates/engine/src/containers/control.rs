@@ -9,6 +9,8 @@
 //! This module publishes only events that do not follow from a container's state. The module `events` derives
 //! the others, such as `start` and `die`.
 
+mod legacy;
+
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
@@ -191,29 +193,7 @@ async fn stop_task(engine: &Engine, container: &Container, options: &StopContain
     if ended.message == EXITED {
         return wait_for_exit(engine, container).await;
     }
-    finish_stop_for_old_agent(engine, container, options).await
-}
-
-/// Completes a stop on a node whose older agent has only sent the signal: waits for the grace period, and
-/// then kills the program.
-async fn finish_stop_for_old_agent(
-    engine: &Engine,
-    container: &Container,
-    options: &StopContainer,
-) -> Result<(), ApiError> {
-    let timeout = match options.timeout.map(u64::try_from) {
-        None => container.spec().stop_grace_period,
-        Some(Ok(timeout)) => timeout,
-        // A negative value means that there is no limit.
-        Some(Err(_)) => return wait_for_exit(engine, container).await,
-    };
-    if let Ok(result) =
-        tokio::time::timeout(Duration::from_millis(timeout), wait_for_exit(engine, container)).await
-    {
-        return result;
-    }
-    engine.act(&container.task.id, What::Kill(Kill { signal: signal::KILL, stop: None })).await?;
-    wait_for_exit(engine, container).await
+    legacy::finish_stop(engine, container, options).await
 }
 
 /// Waits until the cluster shows that the container no longer runs.

@@ -18,7 +18,7 @@ use crate::storage::listing::RepoWalk;
 use crate::storage::{PARALLEL_REQUESTS, Storage, StorageError, UploadId, layout};
 
 /// Sizes of content by path.
-type Sizes = HashMap<Path, u64>;
+pub(super) type Sizes = HashMap<Path, u64>;
 
 impl Storage {
     /// Deletes content without a link, and adds it to `stats`. With `dry_run`, only counts it.
@@ -83,15 +83,7 @@ impl Storage {
                     content.remove(&target);
                 }
             }
-            // Version 1 of the store's layout kept the bytes of manifests as content, like blobs.
-            let mut manifests = self.objects.list(&layout::manifests(&repo));
-            while let Some(manifest) = manifests.try_next().await? {
-                if let Some(digest) = layout::find_digest(&manifest.location)
-                    && !ignored.contains(&manifest.location)
-                {
-                    content.remove(&layout::digest_content(&digest));
-                }
-            }
+            self.exclude_legacy_manifests(&repo, content, ignored).await?;
         }
         Ok(())
     }

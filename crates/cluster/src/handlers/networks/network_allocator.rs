@@ -9,7 +9,9 @@
 //! The handlers of stacks, services and networks create a `NetworkAllocator`, call its methods, and take its
 //! `events`.
 
-use super::{check_attachable, check_name, derive_network_removal, derive_undeclared_network};
+use super::{
+    check_attachable, check_name, derive_network_removal, derive_undeclared_network, legacy_addresses,
+};
 use crate::{
     event::Event,
     feasibility::NodeSubnets,
@@ -476,15 +478,7 @@ impl<'a> NetworkAllocator<'a> {
                  ipv4_address and use the service's name, or give the network driver: bridge"
             )));
         }
-        match network.spec.driver.node_subnet(network.subnet, 0) {
-            Some(part) if !part.contains(address) || address <= part.gateway() => {
-                Err(Rejection::Invalid(format!(
-                    "service {service} cannot have {address} in network {name}: tasks have the addresses of {part} after {}",
-                    part.gateway()
-                )))
-            }
-            _ => Ok(()),
-        }
+        legacy_addresses::check_bridge_address(service, name, network, address)
     }
 }
 

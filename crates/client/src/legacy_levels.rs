@@ -1,0 +1,85 @@
+//! Keeps settings away from a cluster whose feature level is too low for them. Older controllers would ignore
+//! the fields that they do not know, so the client has to check this before it sends a spec.
+
+use crate::{Client, Error, Result, objects::list_request};
+use wharf_cluster::level::Level;
+use wharf_proto::{
+    convert::convert_volume_spec,
+    v1::{Controller, Kind, ServiceSpec, StackSpec, VolumeSpec, offered_mount::Meaning},
+};
+
+impl Client {
+    /// Checks that the controllers know the settings of a stack. Older ones ignore unknown fields: a plugin's
+    /// volume would become a directory, a volume would get no backups, and a job with a schedule would run at
+    /// once.
+    ///
+    /// # Errors
+    /// If they do not, or the request fails.
+    pub async fn check_stack_level(&self, spec: &StackSpec) -> Result<()> {
+        let mounts = spec.project.as_ref().map_or(&[][..], |project| &project.mounts);
+        // Mounts for which the Compose file explicitly demands the files of the project.
+        let needs_files = mounts.iter().any(|mount| mount.is_chosen && mount.meaning() == Meaning::Project);
+        let for_files = needs_files.then_some(Level::PROJECT_FILES);
+        let for_services = spec.services.values().filter_map(find_service_level).max();
+        let for_volumes = spec.volumes.values().filter_map(find_volume_level).max();
+        let highest_level = [for_files, for_services, for_volumes].into_iter().flatten().max();
+        self.check_level(highest_level).await
+    }
+
+    /// Checks that the controllers know the settings of a volume.
+    ///
+    /// # Errors
+    /// As [`Client::check_stack_level`].
+    pub async fn check_volume_level(&self, spec: &VolumeSpec) -> Result<()> {
+        self.check_level(find_volume_level(spec)).await
+    }
+
+    /// Fails if the cluster's feature level is below `needed`. `None` means that every level suffices.
+    async fn check_level(&self, needed: Option<Level>) -> Result<()> {
+        let Some(needed) = needed else { return Ok(()) };
+        let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
+        let level = controllers.iter().map(|controller| controller.cluster_level).max();
+        let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
+        let settings = if needed == Level::SEVENTH {
+            "x-wharf-allow, x-wharf-standby and backups without a repository"
+        } else if needed == Level::FIFTH {
+            "size limits, volume plugins, backups and schedules"
+        } else {
+            "autoscaling, canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
+        };
+        Err(Error::failed(format!(
+            "{settings} need feature level {needed}, and the cluster has level {level}: upgrade every controller first"
+        )))
+    }
+}
+
+/// Returns the feature level that a service needs, if older controllers would ignore a part of it.
+fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
+    if !spec.allowed_sources.is_empty() {
+        return Some(Level::SEVENTH);
+    }
+    let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
+    let placement = spec.template.as_ref().and_then(|template| template.placement.as_ref());
+    if placement.is_some_and(|placement| placement.priority != 0 || !placement.affinities.is_empty()) {
+        return Some(Level::SIXTH);
+    }
+    let devices = container.and_then(|container| container.devices.as_ref());
+    let has_shares = devices.is_some_and(|devices| devices.requests.iter().any(|request| request.share > 0));
+    let changes_by_itself = spec.scale.is_some() || spec.image_policy.is_some();
+    let has_canary_or_parameters = spec.canary.is_some() || !spec.parameters.is_empty();
+    if changes_by_itself || has_canary_or_parameters || has_shares {
+        return Some(Level::SIXTH);
+    }
+    match &spec.schedule {
+        Some(schedule) if schedule.suspended => Some(Level::SIXTH),
+        Some(_) => Some(Level::FIFTH),
+        None => container?.csi_driver.is_some().then_some(Level::FIFTH),
+    }
+}
+
+/// Returns the feature level that a volume needs, if older controllers would ignore a part of it. Returns
+/// `None` for invalid settings, which the controllers report.
+fn find_volume_level(spec: &VolumeSpec) -> Option<Level> {
+    let level = convert_volume_spec(spec.clone()).ok()?.level();
+    (level >= Level::EXTENDED_VOLUME_SPECS).then_some(level)
+}

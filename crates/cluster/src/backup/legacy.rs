@@ -1,0 +1,17 @@
+//! Decides who may use a backup that was made below feature level 6.
+
+use crate::{
+    access::{Action, Rights},
+    model::RUN_STACK,
+};
+
+/// Decides about a backup from before feature level 6, which does not name its stack. Volumes are named
+/// `STACK_NAME`, so `shop_eu_data` may have belonged to `shop` or to `shop_eu`, and the user needs the role
+/// in both. A name without an underscore belongs to `RUN_STACK`, the stack of all unowned objects.
+pub(super) fn is_backup_allowed(rights: &Rights, action: Action, volume: &str) -> bool {
+    let mut stacks = volume.match_indices('_').map(|(end, _)| &volume[..end]).peekable();
+    match stacks.peek() {
+        Some(_) => stacks.all(|stack| rights.allows(action, stack)),
+        None => rights.allows(action, RUN_STACK),
+    }
+}

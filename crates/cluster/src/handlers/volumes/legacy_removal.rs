@@ -1,0 +1,29 @@
+//! Removal of volumes at feature level 3. Old logs are replayed with this rule, so it must not change.
+
+use super::create_in_use_error;
+use crate::{
+    event::Event,
+    handlers::rules::EventsResult,
+    model::{ServiceName, Volume},
+    state::State,
+};
+use std::collections::BTreeSet;
+
+/// Removes a volume below feature level 4, where nodes do not report which volumes they have data of.
+/// `services` are the services that use the volume.
+pub(super) fn remove(
+    state: &State,
+    volume: &Volume,
+    services: &BTreeSet<ServiceName>,
+    force: bool,
+) -> EventsResult {
+    if !services.is_empty() {
+        return Err(create_in_use_error(&volume.name, services));
+    }
+    let name = volume.name.clone();
+    // A node that has left will never report the deletion.
+    if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
+        return Ok(vec![Event::VolumeRemoved { name }]);
+    }
+    Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })
+}
