@@ -194,7 +194,7 @@ impl History {
         // An earlier agent process may have left a running proxy. Connect to it before the first reading, or
         // all requests that this proxy has ever counted would look new.
         if let Some(proxy) = &proxy {
-            proxy.update().await;
+            proxy.reconcile().await;
         }
         let mut largest_volumes = LargestVolumes::default();
         loop {

@@ -1,9 +1,18 @@
 //! Supervises the node's HTTP reverse proxy, the separate program `wharf-proxy`. It runs while the cluster
 //! has routes, and outlives the agent.
 //!
-//! The proxy's settings have two sources: the leader sends the routes and certificates, and the router's view
-//! of the networks has the tasks that can serve them. `Proxy::update` applies both after each change and once
-//! a second, and publishes a status that the session sends to the leader.
+//! The proxy's settings have two sources. The leader sends the routes and certificates. The agent's `Router`,
+//! which configures the node's container networks, knows the tasks that can serve the routes.
+//! `Proxy::reconcile` applies both after each change, and once a second.
+//!
+//! The agent and the leader exchange two messages:
+//!
+//! * The leader sends `ProxyNews`, with a sequence number that starts anew in each session.
+//! * The agent publishes a `ProxyStatus`, which the session sends at its start and after each change. Its
+//!   `sequence` acknowledges the last message that the agent has applied, and is 0 before the first one. For
+//!   example, the leader waits for it to know that the proxy has the answer to an ACME challenge.
+//! * A node that has never had a proxy sends no status. So any status tells the leader that a proxy may run,
+//!   which the leader has to stop if the node should have none.
 //!
 //! | module | content |
 //! |---|---|
@@ -52,7 +61,8 @@ pub struct ProxyPaths {
     pub program: PathBuf,
     /// Directory for the sockets at which processes take requests of the agent.
     pub sockets: PathBuf,
-    /// Directory of the access log. It is all that a proxy sees of the file system.
+    /// Directory of the access log. It is all that a proxy sees of the file system, so the sockets through
+    /// which the proxy reaches the agent are here, too.
     pub log: PathBuf,
     /// File in a tmpfs with the routes and keys, for the next agent.
     pub config: PathBuf,
@@ -61,7 +71,9 @@ pub struct ProxyPaths {
 /// Supervisor of the node's proxy.
 pub struct Proxy {
     paths: ProxyPaths,
-    networks: watch::Receiver<Arc<DnsData>>,
+    /// The data that the `Router` publishes for the DNS server. The proxy uses only its `view`: the cluster's
+    /// networks, and the tasks in them that this node can reach.
+    dns_data: watch::Receiver<Arc<DnsData>>,
     state: Mutex<ProxyState>,
     /// `None` while the node has never had routes.
     status: watch::Sender<Option<ProxyStatus>>,
@@ -76,9 +88,8 @@ struct ProxyState {
 }
 
 impl Proxy {
-    /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can
-    /// reach.
-    pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
+    /// Starts to supervise the proxy, and takes over that of an earlier agent, if there is one.
+    pub fn start(paths: ProxyPaths, dns_data: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
         let console = ConsoleRelay::new(dialer);
         let state = Mutex::new(ProxyState {
             config: ProxyConfig::load(&paths.config),
@@ -86,7 +97,7 @@ impl Proxy {
         });
         let proxy = Arc::new(Proxy {
             paths,
-            networks,
+            dns_data,
             state,
             status: watch::Sender::default(),
             console,
@@ -96,12 +107,14 @@ impl Proxy {
         proxy
     }
 
+    /// Reconciles whenever the networks change, and at least every `CHECK_INTERVAL`. Ends when the `Router`,
+    /// which sends `dns_data`, is dropped.
     async fn supervise(self: Arc<Self>) {
-        let mut networks = self.networks.clone();
+        let mut dns_data = self.dns_data.clone();
         loop {
-            self.update().await;
+            self.reconcile().await;
             // The networks also change without a message of the leader, when a task on this node ends.
-            let changed = tokio::time::timeout(CHECK_INTERVAL, networks.changed()).await;
+            let changed = tokio::time::timeout(CHECK_INTERVAL, dns_data.changed()).await;
             let is_router_gone = matches!(changed, Ok(Err(_)));
             if is_router_gone {
                 return;
@@ -109,9 +122,9 @@ impl Proxy {
         }
     }
 
-    /// Applies a message of the leader. It is in effect when this function returns, unless the status has a
-    /// problem.
-    pub(crate) async fn apply_update(self: &Arc<Self>, update: ProxyNews) {
+    /// Merges a message of the leader into the configuration, and reconciles. The message is in effect when
+    /// this function returns, unless the status has a problem.
+    pub(crate) async fn change_config(self: &Arc<Self>, update: ProxyNews) {
         {
             let mut state = self.state.lock().await;
             let config = state.config.get_or_insert_default();
@@ -120,35 +133,43 @@ impl Proxy {
                 tracing::warn!(%error, "cannot store the routes for the next agent");
             }
         }
-        self.update().await;
+        self.reconcile().await;
     }
 
     /// Makes the proxy match the configuration and the networks. Afterwards, the proxy sends no new requests
     /// to tasks that have left the networks.
-    pub(crate) async fn update(self: &Arc<Self>) {
+    pub(crate) async fn reconcile(self: &Arc<Self>) {
         // The work runs in a tokio task of its own. The caller is cancelled when its session ends, and that
         // must not interrupt the handover between two proxy processes.
         let proxy = self.clone();
-        let _ = tokio::spawn(async move { proxy.reconcile().await }).await;
+        let _ = tokio::spawn(async move { proxy.update_processes_and_status().await }).await;
     }
 
-    async fn reconcile(&self) {
+    /// Does the work of `reconcile`. Must not be cancelled.
+    async fn update_processes_and_status(&self) {
         let ProxyState { config, processes } = &mut *self.state.lock().await;
         let Some(config) = config else {
-            // The configuration is unknown. A proxy that is still running keeps its routes, and an empty
-            // status makes the leader send them again.
-            let status = (!processes.is_idle()).then(ProxyStatus::default);
-            self.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
+            // The configuration is unknown, so a proxy that is still running keeps its routes. An empty
+            // status tells the leader about that proxy, and the leader then sends its configuration, or stops
+            // it.
+            let status = if processes.is_idle() { None } else { Some(ProxyStatus::default()) };
+            self.status.send_if_modified(|last| {
+                let has_changed = *last != status;
+                *last = status;
+                has_changed
+            });
             return;
         };
-        // Without ports and processes, the only possible work is to confirm a message of the leader in an
-        // existing status.
+        // No proxy runs, and none should. Then only an acknowledgement can be left to do: a node that has a
+        // status must update its `sequence`. A node without a status stays silent.
         let is_unused = config.ports.is_empty() && processes.is_idle();
-        if is_unused && self.status.borrow().as_ref().is_none_or(|last| last.sequence == config.sequence) {
+        let must_acknowledge =
+            || self.status.borrow().as_ref().is_some_and(|last| last.sequence != config.sequence);
+        if is_unused && !must_acknowledge() {
             return;
         }
-        let networks = self.networks.borrow().clone();
-        let ProcessesStatus { ports, mut problem } = processes.reconcile(config, &networks).await;
+        let dns_data = self.dns_data.borrow().clone();
+        let ProcessesStatus { ports, mut problem } = processes.reconcile(config, &dns_data).await;
         if processes.find_active().is_some() {
             let socket_problem = self.open_agent_sockets(config);
             if problem.is_empty() {
@@ -158,8 +179,8 @@ impl Proxy {
         self.publish_status(ProxyStatus { sequence: config.sequence, ports, problem });
     }
 
-    /// Opens the sockets through which the proxy reaches the agent, as far as the routes need them. Returns
-    /// the first problem.
+    /// Opens the sockets through which the proxy reaches the agent, as far as the routes need them. They are
+    /// in the directory of the log, because the proxy sees no other. Returns the first problem.
     fn open_agent_sockets(&self, config: &ProxyConfig) -> Option<String> {
         let mut problem = None;
         // If the web console has a route, it is the first one.
@@ -189,7 +210,9 @@ impl Proxy {
         });
     }
 
-    /// Returns the status for a new session, whose messages are numbered from the start.
+    /// Returns a receiver of the status for a new session. The leader numbers its messages anew in each
+    /// session, so the acknowledged number is reset to 0: the old one would acknowledge messages that have
+    /// not arrived yet.
     pub(crate) async fn begin_session(&self) -> watch::Receiver<Option<ProxyStatus>> {
         let mut state = self.state.lock().await;
         if let Some(config) = &mut state.config {
@@ -201,6 +224,7 @@ impl Proxy {
                 status.sequence = 0;
             }
         });
+        // The session sends the status when it changes, so this makes it send the current one.
         receiver.mark_changed();
         receiver
     }

@@ -3,16 +3,33 @@
 //! Tokio task that takes the steps for one task, as [`crate::tasks::next_step`] decides them. That module has
 //! the diagram of the steps.
 //!
-//! The modules add methods to [`Worker`] and to the runner, and form no import cycle. From the top:
+//! The modules add methods to [`Worker`] and to the runner. They form no import cycle: the table lists them
+//! from the highest layer to the lowest.
 //!
-//! * `recover`: takes over the tasks of an earlier agent; `queries`: read access for other modules
-//! * `moving`: live migration and checkpoints; `standalone`: steps of containers that can be started again
-//! * `steps`: steps of all tasks; `preparation_failure`: their errors before the start
-//! * `ordering`: rules between tasks; `storage`: mounts and volumes; `networks`, `etc_files`: networks and
-//!   host names; `execs`: commands of users; `ended_logs`, `removed_logs`: logs of ended and removed tasks
-//! * `controllers`: whether controllers answer; `local_restart`: restarts without controllers
-//! * `runner`: the loop of one task; `entry`: what the worker stores for each task
-//! * `requests`, `clients`, `prepared`, `slot_writer`, `exit`, `node_trouble`: the data that all steps share
+//! | module | content |
+//! |---|---|
+//! | `recover` | takes over the tasks of an earlier agent |
+//! | `queries` | read access for the rest of the agent |
+//! | `moving` | live migration and checkpoints |
+//! | `standalone` | steps of standalone containers, which can be started again |
+//! | `steps` | steps of all tasks: prepare, start, monitor, drain, clean up |
+//! | `preparation_failure` | errors before the start of a container, and whether a retry can succeed |
+//! | `ordering` | rules that make tasks wait for each other |
+//! | `storage` | mounts and volumes |
+//! | `networks` | keeps a running task in the networks of its assignment |
+//! | `etc_files` | a container's `hosts`, `hostname` and `resolv.conf` |
+//! | `execs` | commands that users run in containers |
+//! | `ended_logs`, `removed_logs` | keep the logs of ended tasks, and of removed tasks |
+//! | `controllers` | tracks whether a controller answers, and what may start without one |
+//! | `local_restart` | restarts ended tasks while no controller answers |
+//! | `runner` | the loop of one task |
+//! | `entry` | what the worker stores for each task |
+//! | `requests` | requests to a runner, and their results |
+//! | `clients` | clients that attach to a standalone container, such as `docker run` |
+//! | `prepared` | the record of what was prepared for a task |
+//! | `slot_writer` | identifies the slot in which a task writes to volumes |
+//! | `exit` | describes how a container has ended |
+//! | `node_trouble` | marks the failures of tasks that the node has caused |
 
 mod clients;
 mod controllers;
@@ -182,13 +199,26 @@ pub struct AssignmentChange {
 }
 
 /// Runs the node's tasks.
+///
+/// Locks that are held together are taken in this order: `copy_pauses`, then `tasks`, then the locks inside
+/// of a task's entry (a borrow of its `assignment` is one) or of `components`. The other `Mutex` fields of
+/// this struct are not held together with `tasks`.
 pub struct Worker {
     components: Components,
+
+    // The assignment and its tasks.
     /// Position of the current assignment in the controllers' sequence of changes.
     generation: Mutex<Generation>,
+    /// The assigned tasks, and tasks that are no longer assigned but whose removal has not finished.
     tasks: Mutex<BTreeMap<TaskId, TaskEntry>>,
+    /// Notified when a task is assigned or changes its state.
+    task_changed: Notify,
+
+    // Logs that are kept, up to a limit, after their tasks have ended or were removed.
     ended_logs: EndedLogs,
     removed_logs: RemovedLogs,
+
+    // Volumes and mounts.
     /// Volumes on this node, also empty ones.
     volumes: VolumeInventory,
     /// Tasks that use each volume.
@@ -200,25 +230,29 @@ pub struct Worker {
     csi_volumes: CsiVolumes,
     /// Volumes that are replicated to or from a second node.
     standbys: Arc<Standbys>,
+    /// Directories that running tasks use through bind mounts.
+    directories: watch::Sender<BTreeMap<TaskId, TaskDirectories>>,
+    /// Numbers of volume moves that were cancelled. Data that still arrives for these moves is deleted.
+    cancelled_moves: Mutex<BTreeSet<u64>>,
+
+    // Tasks in a special situation.
     /// Tasks that are paused while their volumes are copied.
     copy_pauses: PauseCounts,
     /// Tasks whose memory is being saved or restored, for a live migration or a checkpoint.
     moving_tasks: Mutex<BTreeSet<TaskId>>,
     /// Tasks in which `exec` commands of users may be running.
     entered_tasks: Mutex<BTreeSet<TaskId>>,
-    /// Directories that running tasks use through bind mounts.
-    directories: watch::Sender<BTreeMap<TaskId, TaskDirectories>>,
-    /// Numbers of volume moves that were cancelled. Data that still arrives for these moves is deleted.
-    cancelled_moves: Mutex<BTreeSet<u64>>,
-    /// Tasks to which no node opens new connections any more.
+    /// Tasks to which no node opens new connections any more, so that they may be stopped.
     released: Mutex<BTreeSet<TaskId>>,
-    /// Notified when a task is assigned or changes its state.
-    task_changed: Notify,
+
+    // Limits of concurrent work.
     /// Limits the number of tasks that are prepared and started at the same time, because both need
     /// processors and kernel locks.
     start_permits: Arc<Semaphore>,
     /// Limits the number of clean-ups separately, so that they never delay the start of tasks.
     cleanup_permits: Semaphore,
+
+    // Conditions of the whole node, which the runners watch.
     /// `None` until the machine shuts down; then the tasks whose containers must not stop yet.
     stop_later: watch::Sender<Option<BTreeSet<TaskId>>>,
     /// Session with the leading controller.
@@ -237,9 +271,8 @@ impl Worker {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let tasks = recover::recover(&components).await?;
         let generation = components.store.generation()?;
-        // `tasks_dir` is in memory, and `confirm_assignment` creates it. So it exists if an agent has
-        // received an assignment since the machine started. Without tasks, there is nothing to confirm.
-        let is_confirmed = tasks.is_empty() || components.node_config.tasks_dir.exists();
+        // After a restart of the machine, a controller has to confirm the stored tasks, if there are any.
+        let is_confirmed = tasks.is_empty() || was_assigned_since_boot(&components.node_config);
         let NodeConfig { plugin_dirs, volumes_dir, .. } = &components.node_config;
         let is_active = |id| {
             tasks.contains_key(&id)
@@ -248,9 +281,8 @@ impl Worker {
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
         // Like `leases` below, this directory is beside `tasks_dir`, so a restart of the machine empties it.
         let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
-        // The logs of all tasks have the same parent directory, so any id finds it.
-        let any_log = components.runtime.log_dir("0");
-        let removed_logs = RemovedLogs::load(wharf_files::parent(&any_log), |id| tasks.contains_key(&id));
+        let logs_dir = find_logs_dir(components.runtime.as_ref());
+        let removed_logs = RemovedLogs::load(&logs_dir, |id| tasks.contains_key(&id));
         let worker = Arc::new(Worker {
             removed_logs,
             plugin_volumes,
@@ -284,14 +316,17 @@ impl Worker {
                 worker.retain_log(id, status.at).await;
             }
         }
-        // Clean up after the work that the end of the previous agent has interrupted.
+        // The previous agent may have ended in the middle of a job. Its incomplete copies of volumes are
+        // first marked as removed, so that the next call deletes them.
         storage::named_volumes::mark_incomplete_removed(&worker.components.node_config.volumes_dir);
         worker.delete_removed_volumes();
+        // It may also have left containers paused, for the copy of a volume or for a live migration.
         worker.resume_after_interrupted_copies().await;
         worker.end_interrupted_moves();
-        // Without a stored assignment, nothing is stopped until a controller sends one.
+        // The default generation means that no assignment is stored. Runners would then take all containers
+        // as unassigned, and stop them. So they start only when a controller has sent an assignment.
         if generation != Generation::default() {
-            worker.start_idle_tasks();
+            worker.start_needed_runners();
         }
         Ok(worker)
     }
@@ -325,14 +360,17 @@ impl Worker {
         for (id, _) in &records {
             self.forget_removal(*id).await;
         }
+        // The change is written to the disk before a runner sees it; `forward_to_runners` says why.
         self.components.store.assign(&change.generation, &records, &removed);
         // If the disk rejects the write, the store repeats it later.
         let write_error = self.components.store.flush().await.err().map(|error| error.to_string());
         self.forward_to_runners(assigned, &removed, write_error.as_deref());
         *self.generation.lock() = change.generation;
+        // The remaining calls must follow `forward_to_runners`. They read the new assignment, or they let
+        // runners continue, which must not act on the old one.
         self.remove_unused_secrets();
         self.confirm_assignment();
-        self.start_idle_tasks();
+        self.start_needed_runners();
         self.task_changed.notify_waiters();
         Ok(())
     }
@@ -365,10 +403,10 @@ impl Worker {
             if let Some(previous_desired) = previous_desired {
                 task.desired = previous_desired.max(task.desired);
             }
-            entry.assignment.send_replace(Assignment(Some(Arc::new(task))));
+            entry.assignment.send_replace(Assignment { task: Some(Arc::new(task)) });
         }
         for entry in removed.iter().filter_map(|id| tasks.get(id)) {
-            entry.assignment.send_replace(Assignment(None));
+            entry.assignment.send_replace(Assignment { task: None });
         }
     }
 
@@ -400,8 +438,8 @@ impl Worker {
         self.task_changed.notify_waiters();
     }
 
-    /// Removes the secrets, configs and files of Compose projects that no task needs which is to be prepared
-    /// or to run.
+    /// Removes the secrets, configs and files of Compose projects that are no longer needed. Only tasks whose
+    /// desired state is `Ready` or `Running` need them.
     fn remove_unused_secrets(&self) {
         let assigned = self.assignments();
         let active = assigned.iter().filter(|task| task.desired <= DesiredState::Running);
@@ -411,8 +449,9 @@ impl Worker {
         secrets.project_files().retain(specs.flat_map(wharf_cluster::model::ContainerSpec::project_versions));
     }
 
-    /// Starts a runner for every idle task that has something to do.
-    fn start_idle_tasks(self: &Arc<Self>) {
+    /// Starts a runner for every idle task whose next step is not `Wait`. A task is *idle* while it has no
+    /// runner. The step may be any, also to stop or remove the task.
+    fn start_needed_runners(self: &Arc<Self>) {
         let mut tasks = self.tasks.lock();
         let mut assigned = BTreeMap::new();
         let mut observed = BTreeMap::new();
@@ -436,18 +475,36 @@ impl Worker {
     /// Pauses or resumes a task's container. The runner then reports the new state.
     ///
     /// # Errors
-    /// If the container does not run or is being saved, or the runtime fails.
+    /// If the container does not run or is held, or the runtime fails. A container is *held* while a live
+    /// migration or a checkpoint has paused it to save its memory. Nobody else may resume it then.
     pub async fn set_paused(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
         self.check_not_held(task)?;
-        self.change_pause(task, paused).await
+        self.set_paused_ignoring_hold(task, paused).await
     }
 
-    /// Pauses or resumes a container, even while it is being saved, and notifies its runner.
-    async fn change_pause(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
+    /// Pauses or resumes a container, even a held one, and notifies its runner. `moving/departure.rs` calls
+    /// this function directly, to begin and end a hold.
+    async fn set_paused_ignoring_hold(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
         self.components.runtime.set_paused(&task.to_string(), paused).await?;
         if let Some(entry) = self.tasks.lock().get(&task) {
             entry.pauses.send_replace(());
         }
         Ok(())
     }
+}
+
+/// Returns whether an agent has received an assignment since the machine started.
+///
+/// The directory `tasks_dir` serves as the flag: `Worker::confirm_assignment` creates it after each
+/// assignment. It is in memory, so it outlives an agent, but not a restart of the machine.
+fn was_assigned_since_boot(config: &NodeConfig) -> bool {
+    config.tasks_dir.exists()
+}
+
+/// Returns the directory that contains the log directories of all tasks.
+fn find_logs_dir(runtime: &dyn ContainerRuntime) -> PathBuf {
+    // The runtime only tells the directory of one container, `LOGS/ID`. It merely joins the path, so no
+    // container with this id has to exist.
+    const ANY_ID: &str = "0";
+    wharf_files::parent(&runtime.log_dir(ANY_ID)).to_owned()
 }

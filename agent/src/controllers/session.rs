@@ -216,7 +216,7 @@ impl Session {
         }
         if let Some(proxy) = &self.proxy {
             // An update without ports makes the proxy drop all routes.
-            proxy.apply_update(ProxyNews::default()).await;
+            proxy.change_config(ProxyNews::default()).await;
         }
         let no_networks = NetworkNews { full: true, ..NetworkNews::default() };
         if let Err(error) = self.worker.apply_network_update(no_networks).await {

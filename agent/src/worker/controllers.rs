@@ -157,14 +157,14 @@ impl Runner {
     pub(super) async fn wait_for_confirmation(&mut self, step: Step) -> bool {
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
         // During a live migration, the container may already run on the other node.
-        let is_moving = self.assignment.borrow().0.as_ref().is_some_and(|task| task.moving.is_some());
+        let is_moving = self.assignment.borrow().task.as_ref().is_some_and(|task| task.moving.is_some());
         if starts_something && is_moving {
             // This cannot fail, because the sender lives as long as the task's entry.
             let _ = self.assignment.changed().await;
             return true;
         }
         let is_standalone =
-            self.assignment.borrow().0.as_ref().is_some_and(|task| task.lifecycle().is_some());
+            self.assignment.borrow().task.as_ref().is_some_and(|task| task.lifecycle().is_some());
         if !starts_something || is_standalone || *self.worker.is_assignment_confirmed.borrow() {
             return false;
         }

@@ -18,13 +18,16 @@ use crate::tasks::health::HealthLog;
 use crate::tasks::next_step::{Observed, ObservedContainer};
 use crate::tasks::task::TaskAssignment;
 
-/// Current assignment of a task; `None` if it is no longer assigned.
+/// Current assignment of a task.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Assignment(pub(super) Option<Arc<TaskAssignment>>);
+pub(super) struct Assignment {
+    /// The task as the controller has sent it; `None` if it is no longer assigned to this node.
+    pub(super) task: Option<Arc<TaskAssignment>>,
+}
 
 impl Assignment {
     pub(super) fn desired(&self) -> Option<DesiredState> {
-        self.0.as_ref().map(|task| task.desired)
+        self.task.as_ref().map(|task| task.desired)
     }
 }
 

@@ -19,7 +19,7 @@ impl Runner {
     /// Returns true if the runner has to decide on its next step again: the restart begins, or the session or
     /// the assignment has changed. Returns false if only the controllers can replace the task.
     pub(super) async fn restart_without_controllers(&mut self) -> bool {
-        let Some(task) = self.assignment.borrow().0.clone() else { return false };
+        let Some(task) = self.assignment.borrow().task.clone() else { return false };
         let Some((status, start_at)) = self.find_local_start(&task) else { return false };
         let worker = self.worker.clone();
         if worker.is_connected() {

@@ -38,7 +38,7 @@ impl Worker {
         state: watch::Sender<NetworkState>,
     ) -> Infallible {
         loop {
-            let task = assignment.borrow_and_update().0.clone();
+            let task = assignment.borrow_and_update().task.clone();
             let connected = match task {
                 Some(task) => self.update_networks(&task, &state).await,
                 None => Ok(()),

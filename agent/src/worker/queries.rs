@@ -42,7 +42,7 @@ impl Worker {
     pub fn find_task(&self, id_or_name: &str) -> Option<(TaskId, String)> {
         let tasks = self.tasks.lock();
         let assigned =
-            tasks.iter().filter_map(|(id, entry)| Some((*id, entry.assignment.borrow().0.clone()?)));
+            tasks.iter().filter_map(|(id, entry)| Some((*id, entry.assignment.borrow().task.clone()?)));
         let matching = assigned.filter(|(id, task)| task.name == id_or_name || id_or_name.parse() == Ok(*id));
         let runs = |id: TaskId| {
             let state = self.status(id).map(|status| status.state);
@@ -56,7 +56,7 @@ impl Worker {
     pub(crate) fn has_memory_limits(&self) -> bool {
         let is_limited = |task: &Arc<TaskAssignment>| task.resources.limits.memory > 0;
         self.tasks.lock().iter().any(|(id, entry)| {
-            let has_limit = entry.assignment.borrow().0.as_ref().is_some_and(is_limited);
+            let has_limit = entry.assignment.borrow().task.as_ref().is_some_and(is_limited);
             has_limit && self.status(*id).is_some_and(|status| status.state <= TaskState::Running)
         })
     }
@@ -102,12 +102,12 @@ impl Worker {
 
     /// Returns a task as it is assigned to this node, or `None` if it is not assigned.
     pub fn assignment(&self, task: TaskId) -> Option<Arc<TaskAssignment>> {
-        self.tasks.lock().get(&task)?.assignment.borrow().0.clone()
+        self.tasks.lock().get(&task)?.assignment.borrow().task.clone()
     }
 
     /// Returns all tasks that are assigned to this node.
     pub fn assignments(&self) -> Vec<Arc<TaskAssignment>> {
-        self.tasks.lock().values().filter_map(|entry| entry.assignment.borrow().0.clone()).collect()
+        self.tasks.lock().values().filter_map(|entry| entry.assignment.borrow().task.clone()).collect()
     }
 
     /// Returns how a task's standard input and output are connected.

@@ -87,7 +87,7 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
             (Some(_), None) => load_prepared(components, id).and_then(|prepared| prepared.writer),
         };
         let started = container.and_then(|container| container.started);
-        let mut entry = TaskEntry::new(Assignment(task), task_state, started);
+        let mut entry = TaskEntry::new(Assignment { task }, task_state, started);
         entry.writer = writer;
         entries.insert(id, entry);
     }

@@ -152,7 +152,7 @@ impl Runner {
                 continue;
             }
             // The futures of most steps are boxed, so that a runner that only waits needs little memory.
-            match (step, assignment.0) {
+            match (step, assignment.task) {
                 (Step::Accept, Some(task)) => self.accept(&task),
                 (Step::Prepare, Some(task)) => Box::pin(self.prepare(&task)).await,
                 // Only standalone containers have a record.
@@ -523,7 +523,7 @@ impl Runner {
                 self.worker.retain_log(self.id, now()).await;
                 // The task's directories from its Compose project are reported once more, because the program
                 // may have written to one just before its end.
-                let task = self.assignment.borrow().0.clone();
+                let task = self.assignment.borrow().task.clone();
                 self.worker.release_directories(self.id, task.as_deref()).await;
                 if let Some(task) = task {
                     self.worker.report_directories(&task).await;

@@ -319,7 +319,7 @@ impl ConnectedSession<'_> {
                 let sequence = update.sequence;
                 let result = worker.apply_network_update(update).await;
                 if let Some(proxy) = &self.session.proxy {
-                    proxy.update().await;
+                    proxy.reconcile().await;
                 }
                 match result {
                     Ok(()) => {
@@ -342,7 +342,7 @@ impl ConnectedSession<'_> {
             Message::LoadQuery(query) => drop(self.load_query.send_replace(query)),
             Message::ProxyNews(update) => {
                 if let Some(proxy) = &self.session.proxy {
-                    proxy.apply_update(update).await;
+                    proxy.change_config(update).await;
                 }
             }
             Message::FloatingAddress(role) => {

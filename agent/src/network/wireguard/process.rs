@@ -105,7 +105,9 @@ fn open_sockets_and_drop_privileges(args: &WireguardArgs) -> Result<(TunDevice, 
     Ok((device, socket, listener))
 }
 
-/// Restricts this thread, and the threads that it starts, to files that are open already.
+/// Confines the process to `directory`, which has its socket, and drops its privileges. Files that are open
+/// already stay usable. Capabilities are dropped only for this thread and the threads that it starts, so no
+/// other thread may exist yet.
 fn restrict_process(directory: &Path) -> Result<()> {
     chroot(directory)?;
     chdir("/")?;

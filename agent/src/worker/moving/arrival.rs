@@ -40,7 +40,7 @@ impl Runner {
     /// Takes the next step that a move demands of the runner, on either node. Returns false if there is none.
     pub(in crate::worker) async fn follow_move(&mut self, assignment: &Assignment) -> bool {
         let is_running = self.observed.container == ObservedContainer::Running;
-        match &assignment.0 {
+        match &assignment.task {
             // The task is being moved to this node.
             Some(task) if task.arriving_addresses().is_some() => self.serve_arrival(task).await,
             // The move to this node has been committed.

@@ -95,13 +95,13 @@ impl Worker {
                 }
                 Some(_) => sleep(RETRY_INTERVAL).await,
                 None => {
-                    self.change_pause(task, true).await?;
+                    self.set_paused_ignoring_hold(task, true).await?;
                     // A command may have started just before the pause. Then the container is resumed, so
                     // that the command can end.
                     if self.find_foreign_command(&id, container.pid).await?.is_none() {
                         return Ok(());
                     }
-                    self.change_pause(task, false).await?;
+                    self.set_paused_ignoring_hold(task, false).await?;
                 }
             }
         }
@@ -223,7 +223,7 @@ impl Worker {
     async fn continue_container(&self, task: TaskId, hold: &HoldRecord) -> Result<()> {
         // Resuming waits until CRIU has ended. It comes before the network is unblocked, because no packets
         // may arrive while CRIU works.
-        let resumed = match self.change_pause(task, false).await {
+        let resumed = match self.set_paused_ignoring_hold(task, false).await {
             Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => Ok(()),
             resumed => resumed,
         };

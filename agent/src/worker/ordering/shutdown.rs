@@ -154,7 +154,7 @@ impl Worker {
             if !runs {
                 return None;
             }
-            let task = entry.assignment.borrow().0.clone()?;
+            let task = entry.assignment.borrow().task.clone()?;
             Some(RunningTask {
                 id: *id,
                 service: task.service.clone(),

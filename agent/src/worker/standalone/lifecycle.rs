@@ -55,7 +55,7 @@ impl Runner {
     /// Creates the record of a standalone container that the runtime has, but the agent's database does not,
     /// because that database was lost.
     pub(in crate::worker) fn adopt_container(&mut self, assignment: &Assignment) {
-        let is_standalone = assignment.0.as_ref().is_some_and(|task| task.lifecycle().is_some());
+        let is_standalone = assignment.task.as_ref().is_some_and(|task| task.lifecycle().is_some());
         if is_standalone && self.record.is_none() && self.observed.container != ObservedContainer::None {
             self.record = Some(ContainerRecord::new(now()));
             self.observed.program = Some(ProgramGoal::Started);
@@ -232,7 +232,7 @@ impl Runner {
             }
             ContainerRequest::Change(changes, result) => self.change_settings(*changes, result).await,
             ContainerRequest::OpenRoot(result) => {
-                let assigned = self.assignment.borrow().0.clone();
+                let assigned = self.assignment.borrow().task.clone();
                 let opened = match assigned {
                     Some(task) => self.worker.open_root_directory(&task).await,
                     None => Err(anyhow!("the container is being removed")),
@@ -300,7 +300,7 @@ impl Runner {
         changes: SettingsChange,
         result: oneshot::Sender<Result<(), RuntimeError>>,
     ) {
-        let assigned = self.assignment.borrow().0.clone();
+        let assigned = self.assignment.borrow().task.clone();
         // Dropping `result` tells the user that the container has been removed.
         let (Some(record), Some(task)) = (&mut self.record, assigned) else { return };
         let has_new_limits = changes.resources.is_some() || changes.kernel_settings.is_some();

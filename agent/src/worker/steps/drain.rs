@@ -30,7 +30,7 @@ impl Runner {
     /// Waits until no node opens connections to the container, and its existing connections have ended. The
     /// leader releases a task when all other nodes have stopped sending new connections to it.
     pub(in crate::worker) async fn drain(&self) {
-        let assignment = self.assignment.borrow().0.clone();
+        let assignment = self.assignment.borrow().task.clone();
         // A container to which no other node sends connections can stop at once.
         let Some(task) = assignment.filter(|task| task.awaits_release) else { return };
         let worker = &self.worker;

@@ -88,7 +88,7 @@ impl Runner {
         let health_monitor = self.health_monitor(&started);
         self.report_start(&started, &container, health_monitor.is_some());
         self.announce().await;
-        let task = self.assignment.borrow().0.clone();
+        let task = self.assignment.borrow().task.clone();
         if let Some(task) = task {
             self.worker.record_directories(&task);
         }
@@ -209,7 +209,7 @@ impl Runner {
             check,
             started: started.started_at,
             health: health.unwrap_or(ContainerHealth::Starting),
-            is_awaited: self.assignment.borrow().0.as_ref().is_some_and(|task| task.is_awaited),
+            is_awaited: self.assignment.borrow().task.as_ref().is_some_and(|task| task.is_awaited),
             pauses: self.pauses.clone(),
             log: log.unwrap_or_default(),
         })

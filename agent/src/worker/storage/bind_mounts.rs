@@ -9,7 +9,8 @@ use wharf_image::open_in_root;
 
 use super::mounts::MountError;
 
-/// Extensions of names that belong to files. If both the source and the target of a mount have such a name, a
+/// Extensions of names that usually belong to files. They matter only if the image does not show whether the
+/// target of a mount is a file or a directory. If both the source and the target then have such a name, a
 /// missing source is not created, because an empty directory in place of the file would be of no use.
 const FILE_EXTENSIONS: [&str; 27] = [
     "cfg",

@@ -35,7 +35,7 @@ impl Worker {
         sender: &mpsc::Sender<StreamData>,
     ) -> Result<()> {
         ensure!(is_volume_name(&request.name), "{:?} is not a valid volume name", request.name);
-        self.wait_until_unused(&request.name).await?;
+        self.wait_until_users_ended(&request.name).await?;
         let directory = volume_data_dir(&self.components.node_config.volumes_dir, &request.name);
         let measured_dir = directory.clone();
         let snapshots = Snapshots::of(self.volumes_dir(), &request.name);
@@ -104,7 +104,7 @@ impl Worker {
                             file system of this node supports them all"
                 );
             }
-            worker.keep_moved_volume(incoming, request.number)?;
+            worker.commit_moved_volume(incoming, request.number)?;
             Ok(expected)
         }));
         // Passes the chunks of the archive, and then the expected digest, to the closure above. It only ends

@@ -87,7 +87,7 @@ fn create_unique_name(prefix: &str) -> String {
 }
 
 /// Directory with an unfinished copy of a volume. It is deleted on drop, unless it was renamed, as by
-/// [`finish`](IncomingVolume::finish).
+/// [`rename_to_volume`](IncomingVolume::rename_to_volume).
 pub(super) struct IncomingVolume {
     volumes: PathBuf,
     name: String,
@@ -137,7 +137,7 @@ impl IncomingVolume {
 
     /// Renames the directory to the volume's name. Fails if a volume with this name already has data. Callers
     /// first call [`sync`](Self::sync), so that the volume is complete even after a power failure. Blocks.
-    pub(in crate::worker) fn finish(self) -> io::Result<()> {
+    pub(in crate::worker) fn rename_to_volume(self) -> io::Result<()> {
         let target = self.volumes.join(&self.name);
         // An empty volume of this name is replaced, so its directory and its two possible entries are
         // removed. `remove_dir` fails if the volume has data.

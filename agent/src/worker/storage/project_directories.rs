@@ -330,7 +330,8 @@ impl Worker {
         let volumes_dir = &self.components.node_config.volumes_dir;
         // A task that is no longer assigned may still run, and its mounts are unknown. While there is one, no
         // copy is removed.
-        let knows_all_tasks = self.tasks.lock().values().all(|entry| entry.assignment.borrow().0.is_some());
+        let knows_all_tasks =
+            self.tasks.lock().values().all(|entry| entry.assignment.borrow().task.is_some());
         let live =
             assigned.iter().filter(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
         let used: BTreeSet<&str> =

@@ -205,7 +205,7 @@ impl Job {
             Step::CheckRepository(_) => self.find_repository()?.check().await?,
             Step::Download(id) => self.download(&id).await?,
             Step::Replace(snapshot) => {
-                self.worker.wait_until_released(&self.name).await?;
+                self.worker.wait_until_users_cleaned_up(&self.name).await?;
                 self.use_files(move |files| files.replace_data(&snapshot)).await?;
                 self.worker.refresh_volumes().await;
             }
@@ -232,7 +232,7 @@ impl Job {
     ) -> Result<VolumeReply> {
         let last_round_mode = parse_copy_mode(&round.last)?;
         if last_round_mode == Some(CopyMode::Stop) {
-            self.worker.wait_until_unused(&self.name).await?;
+            self.worker.wait_until_users_ended(&self.name).await?;
         }
         let reply = self.use_files(move |files| copy(files, last_round_mode.is_some())).await?;
         match last_round_mode {

@@ -206,7 +206,7 @@ impl JobFiles {
     pub(super) fn accept_move(&mut self, accept: &AcceptMove) -> io::Result<()> {
         self.finish_copy(&accept.digest)?;
         let copy = self.take_copy()?;
-        self.worker.keep_moved_volume(copy, accept.number)
+        self.worker.commit_moved_volume(copy, accept.number)
     }
 
     /// Turns the copy that a client has uploaded into the volume. Fails if the volume has data already.
@@ -217,7 +217,7 @@ impl JobFiles {
         // The uploaded files are recorded, so that a later version of the Compose project can replace them.
         record_upload(&copy.directory().join("_data"))?;
         copy.sync()?;
-        self.worker.volume_users.run_if_unused(&self.name, || copy.finish())
+        self.worker.volume_users.run_if_unused(&self.name, || copy.rename_to_volume())
     }
 
     /// Copies the changes of the volume since the previous round.
