@@ -20,7 +20,7 @@ impl Service {
     /// Returns whether the tasks of the current template have no node only because they wait for another
     /// service. This remains true for a moment after the wait has ended.
     #[must_use]
-    pub fn is_wait(&self) -> bool {
+    pub fn waits_only_for_dependency(&self) -> bool {
         // Older controllers do not set the flag, so only the text of the reason shows the wait.
         self.awaits_dependency
             || self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
@@ -30,7 +30,7 @@ impl Service {
 impl PlannedFailure {
     /// Returns whether the tasks would have no node only because they wait for another service.
     #[must_use]
-    pub fn is_wait(&self) -> bool {
+    pub fn waits_only_for_dependency(&self) -> bool {
         self.awaits_dependency || is_wait_by_old_text(&self.reason)
     }
 }

@@ -71,6 +71,7 @@ mod token;
 mod trust;
 mod volume;
 mod volume_limit;
+mod volume_passwords;
 
 pub use access::{
     AccessKind, AccessRecord, AccessRole, AccessValue, Account, AccountKind, AccountSecret, Author, Grant,
@@ -182,11 +183,9 @@ pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
 pub use trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
-pub use volume::{
-    LOCAL_DRIVER, MASK, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_flags,
-    mask_mount_options, mask_volume_options,
-};
+pub use volume::{LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec};
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
+pub use volume_passwords::{MASK, mask_mount_flags, mask_mount_options, mask_volume_options};
 
 /// Returns whether a field has its default value. Such fields are not serialized, so that versions that do
 /// not know them read the same data.

@@ -21,9 +21,9 @@ use crate::interpolate::Variables;
 use crate::report::{Pos, Report};
 use crate::tree::{Map, Node, Scalar, Style, Value};
 
-/// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their
-/// values.
-pub(crate) const MAX_BYTES: usize = 16 << 20;
+/// Limit of the memory that the encrypted files of one project may cause, in bytes. It applies separately to
+/// the variables that are kept for these files, and to the decrypted values that are inserted into texts.
+pub(crate) const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 /// Approximate size of an entry of a map, without its texts.
 const MAP_ENTRY_BYTES: usize = 64;
@@ -175,7 +175,7 @@ impl EncryptedVariables {
         let kept_variables = self.files.iter().chain([&new]).flat_map(|marked| &marked.outer);
         let kept_bytes: usize =
             kept_variables.map(|(name, value)| name.len() + value.len() + MAP_ENTRY_BYTES).sum();
-        if kept_bytes > MAX_BYTES {
+        if kept_bytes > MAX_TOTAL_BYTES {
             return Err(create_file_error("the project has too many encrypted files and variables"));
         }
         for variable in &variables {
@@ -196,7 +196,7 @@ impl EncryptedVariables {
     /// [`EncryptedVariables::files`].
     pub(crate) fn decrypt(&self, keys: &[DataKey], warnings: &mut Vec<String>) -> anyhow::Result<Variables> {
         let mut values = Variables::new();
-        let mut budget = MAX_BYTES;
+        let mut budget = MAX_TOTAL_BYTES;
         for (marked, key) in self.files.iter().zip(keys) {
             let decrypted = marked.decrypt(key, &values, &mut budget, warnings);
             values.extend(decrypted.with_context(|| format!("cannot decrypt {}", marked.name))?);

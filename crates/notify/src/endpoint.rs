@@ -1,9 +1,12 @@
 //! Parses the URL of a target (a notification channel), such as `slack://hook:A-B-C@webhook` or
 //! `ntfy://HOST/TOPIC`. The formats are those of the Go library shoutrrr.
 //!
-//! The scheme selects the service. Each `parse_*` function turns the rest of the URL into the address, the
-//! headers and the body fields of that service's HTTP API. It removes the query options that it knows with
-//! `Options::take`, and `Options::finish` rejects the rest, except for the listed options, which are ignored.
+//! The scheme selects the service. The `parse_*` function of a service turns the rest of the URL into the
+//! address, the headers and the body fields of its HTTP API. Mail and Matrix have their own modules.
+//!
+//! Such a function removes the query options that it knows with `Options::take`. `Options::finish` then
+//! rejects the rest, except for the listed options, which are ignored. Only `parse_webhook` rejects no
+//! unknown option: it forwards them to the server.
 //!
 //! No error quotes the URL, because it contains secrets.
 
@@ -465,7 +468,8 @@ fn normalize_header(name: &str) -> String {
 /// Reads a signing key, either as `whsec_BASE64` (the form of the Standard Webhooks specification) or as
 /// plain text.
 fn parse_signing_key(text: &str) -> Result<Vec<u8>> {
-    // Decoding the query has turned each + into a space, so this restores it.
+    // Decoding the query has turned each + into a space, and Base64 needs it back. A space that was written
+    // as %20 cannot be told apart any more, so it becomes a + as well, also in a plain key.
     let text = text.replace(' ', "+");
     let key = match text.strip_prefix("whsec_") {
         Some(encoded) => {

@@ -257,9 +257,9 @@ fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
 
 /// Finds a service for whose current template the scheduler finds no node.
 fn find_missing_node(service: &Service) -> Option<Problem> {
-    // Tasks that wait for a dependency have no node either, but `find_long_wait` reports that. `is_wait`
-    // remains true for a moment after `waiting` is cleared.
-    if service.is_wait() || !service.waiting.is_empty() {
+    // Tasks that wait for a dependency have no node either, but `find_long_wait` reports that.
+    // `waits_only_for_dependency` remains true for a moment after `waiting` is cleared.
+    if service.waits_only_for_dependency() || !service.waiting.is_empty() {
         return None;
     }
     let reason = service.unplaced.get(&service.template)?;

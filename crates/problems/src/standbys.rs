@@ -8,8 +8,8 @@
 //!
 //! Volumes that fail over together form a *unit*, and share one replicated record. The record's `order` names
 //! the writer and the standby. Its `delay` is only present while the copy is too old, and `delay.loss` only
-//! if a failover would exceed `max_loss`. `Unit::check_switch` returns the standby's node if that could take
-//! over, and otherwise the obstacle.
+//! if a failover would exceed `max_loss`. `Unit::check_promotable` returns the standby's node if that could
+//! take over, and otherwise the obstacle.
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
 pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
     let is_down = state.node(node).is_some_and(|node| node.status.state == NodeState::Down);
     let can_fail_over =
-        |unit: &Unit<'_>| unit.record.order.writer == node && unit.check_switch(state).is_ok();
+        |unit: &Unit<'_>| unit.record.order.writer == node && unit.check_promotable(state).is_ok();
     if is_down && state.list_standby_units().iter().any(can_fail_over) {
         let text =
             "Its volumes with a standby fail over by themselves, within their max_loss. To follow that:";
@@ -105,7 +105,7 @@ pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
     // A user can force the failover, which accepts any loss.
     let is_blocked_by_max_loss =
         !record.is_forced && record.delay.as_ref().is_some_and(|delay| delay.loss.is_some());
-    if let Ok(standby) = unit.check_switch(state)
+    if let Ok(standby) = unit.check_promotable(state)
         && !is_blocked_by_max_loss
     {
         problem.reason = format!(
@@ -125,7 +125,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
         &format!("To lose nothing, bring {writer} back. On its machine, check:"),
         "systemctl status wharf-agent",
     );
-    let (reason, remedies) = match unit.check_switch(state) {
+    let (reason, remedies) = match unit.check_promotable(state) {
         Ok(standby) => {
             // A user has already accepted the loss of a forced failover.
             if unit.record.is_forced {

@@ -30,11 +30,15 @@ use wharf_proto::{
     },
 };
 
+/// Value of `min_number` with which the newest deployment is followed, whatever its number is.
+const ANY_NUMBER: u64 = 0;
+
 /// Deployment that a subcommand has caused.
 struct StartedDeployment {
     stack: String,
-    /// Deployments with lower numbers are older than the subcommand; 0 if any deployment counts.
-    first_number: u64,
+    /// Lowest number that the deployment can have, or `ANY_NUMBER`. Only `wharf source set` needs a limit:
+    /// right after it, the newest deployment may still be one from before the change.
+    min_number: u64,
     /// True if the user does not want to wait for it.
     detach: bool,
 }
@@ -54,8 +58,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             let current = SourceSpec { url, ..SourceSpec::default() };
             let detach = settings.detach;
             let request = settings::create_request(&name, current.into(), *settings)?;
-            call(client, async |mut api| api.set_source(request.clone()).await).await?;
-            let source = fetch(client, &name).await?;
+            call_source_api(client, async |mut api| api.set_source(request.clone()).await).await?;
+            let source = fetch_source(client, &name).await?;
             print_line(&format!("source {name} added"))?;
             print_deploy_key(&source)?;
             if !source.error.is_empty() {
@@ -67,10 +71,10 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
                 );
                 return Ok(());
             }
-            StartedDeployment { stack: name, first_number: 0, detach }
+            StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
         SourceCommand::Set { name, url, removed_variables, forget_host_keys, renew_keys, settings } => {
-            let source = fetch(client, &name).await?;
+            let source = fetch_source(client, &name).await?;
             let detach = settings.detach;
             if source.name != name {
                 return Err(Failure::usage(format!(
@@ -87,58 +91,65 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
                 renew_keys,
                 ..settings::create_request(&name, current, *settings)?
             };
-            call(client, async |mut api| api.set_source(request.clone()).await).await?;
+            call_source_api(client, async |mut api| api.set_source(request.clone()).await).await?;
             print_line(&format!("source {name} updated"))?;
+            // `--renew-keys` has replaced the deploy key, which the repository does not know yet. So the
+            // command prints the key for the user to add there, and follows no deployment.
             if renew_keys {
-                return print_deploy_key(&fetch(client, &name).await?);
+                return print_deploy_key(&fetch_source(client, &name).await?);
             }
             // Deployments take their numbers from the source's version, so the new one has a higher number
             // than the version before this change.
-            StartedDeployment { stack: name, first_number: source.version + 1, detach }
+            StartedDeployment { stack: name, min_number: source.version + 1, detach }
         }
         SourceCommand::Deploy { name, detach } => {
             let request = SourceRequest { request_id: request_id(), name: name.clone() };
-            call(client, async |mut api| api.deploy_source(request.clone()).await).await?;
-            StartedDeployment { stack: name, first_number: 0, detach }
+            call_source_api(client, async |mut api| api.deploy_source(request.clone()).await).await?;
+            StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
         SourceCommand::Approve { name, commit, yes, detach } => {
             approve(client, &name, commit.as_deref(), yes).await?;
-            StartedDeployment { stack: name, first_number: 0, detach }
+            StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
     };
-    let StartedDeployment { stack: name, first_number, detach } = started;
+    let StartedDeployment { stack: name, min_number, detach } = started;
     if detach {
         return Ok(());
     }
-    let followed = tokio::time::timeout(wait_timeout, follow(client, &name, first_number)).await;
+    let followed = tokio::time::timeout(wait_timeout, follow(client, &name, min_number)).await;
     followed.map_err(|_| Failure::failed(format!("the deployment goes on; see: wharf source show {name}")))?
 }
 
-/// Makes a call of the API for sources.
-async fn call<T>(
+/// Connects to the controllers' API for sources, and runs `send` with it.
+async fn call_source_api<T>(
     client: &Client,
-    call: impl AsyncFn(SourceApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
+    send: impl AsyncFn(SourceApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
 ) -> Result<T> {
-    let call = &call;
+    // The `async move` block below must take only a reference, because it may be created several times.
+    let send = &send;
     let explain = |status| explain_unknown_call(status, "has no sources yet");
     client
-        .call_service(|channel| async move { call(SourceApiClient::new(channel)).await.map_err(explain) })
+        .call_service(|channel| async move { send(SourceApiClient::new(channel)).await.map_err(explain) })
         .await
 }
 
-/// Returns the request for the source that a stack follows.
-fn select(stack: &str) -> GetRequest {
+/// Returns the request that lists or watches the source that a stack follows.
+fn create_source_query(stack: &str) -> GetRequest {
     GetRequest { stack: stack.to_owned(), ..list_request(Kind::Source) }
 }
 
 /// Returns the source that a stack follows.
-async fn fetch(client: &Client, stack: &str) -> Result<Source> {
-    client.list::<Source>(&select(stack)).await?.pop().ok_or_else(|| Failure::missing("source", stack))
+async fn fetch_source(client: &Client, stack: &str) -> Result<Source> {
+    client
+        .list::<Source>(&create_source_query(stack))
+        .await?
+        .pop()
+        .ok_or_else(|| Failure::missing("source", stack))
 }
 
 async fn read_details(client: &Client, name: &str) -> Result<ReadSourceResponse> {
     let request = SourceRequest { name: name.to_owned(), ..SourceRequest::default() };
-    call(client, async |mut api| api.read_source(request.clone()).await).await
+    call_source_api(client, async |mut api| api.read_source(request.clone()).await).await
 }
 
 fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a SourceStack> {
@@ -156,13 +167,18 @@ fn sanitize_lines(text: &str) -> String {
     text.lines().map(sanitize).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the commits that a source has applied to a stack, by the times of these changes.
+/// Returns the commit and its author for each deployment of a stack, by the time at which the deployment
+/// changed the stack. Deployments that have not changed it have the time 0, so only one of them is in the
+/// result.
 pub(super) async fn list_commits(client: &Client, stack: &str) -> BTreeMap<u64, String> {
     // An error is normal here: most stacks have no source, and older controllers do not support sources.
-    let Ok(source) = fetch(client, stack).await else { return BTreeMap::new() };
+    let Ok(source) = fetch_source(client, stack).await else { return BTreeMap::new() };
     let deployments = find_stack(&source, stack).into_iter().flat_map(|stack| &stack.deployments);
     deployments
-        .map(|found| (found.applied, format!("{} by {}", found.short_commit(), found.author)))
+        .map(|deployment| {
+            let applied_at = deployment.applied;
+            (applied_at, format!("{} by {}", deployment.short_commit(), deployment.author))
+        })
         .collect()
 }
 
@@ -185,7 +201,7 @@ fn print_deploy_key(source: &Source) -> Result<()> {
 /// Prints a source, the wanted deployment of the stack `name`, the keys, the webhook, and a plan that waits
 /// for approval.
 async fn show(client: &Client, name: &str) -> Result<()> {
-    let source = fetch(client, name).await?;
+    let source = fetch_source(client, name).await?;
     queries::describe::describe(client, &Describe { words: vec!["source".to_owned(), source.name.clone()] })
         .await?;
     let stack = find_stack(&source, name);
@@ -233,7 +249,7 @@ async fn show(client: &Client, name: &str) -> Result<()> {
 /// must be for a commit with this prefix.
 async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -> Result<()> {
     let details = read_details(client, name).await?;
-    let source = fetch(client, name).await?;
+    let source = fetch_source(client, name).await?;
     // The two requests may have seen different deployments, so check that the plan belongs to the wanted one.
     let waiting = find_stack(&source, name)
         .and_then(SourceStack::wanted)
@@ -257,18 +273,18 @@ async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -
         name: name.to_owned(),
         deployment: details.deployment,
     };
-    call(client, async |mut api| api.approve_source(request.clone()).await).await.map(drop)
+    call_source_api(client, async |mut api| api.approve_source(request.clone()).await).await.map(drop)
 }
 
 async fn remove(client: &Client, name: String) -> Result<()> {
-    let source = fetch(client, &name).await?;
+    let source = fetch_source(client, &name).await?;
     let request = SourceRequest { request_id: request_id(), name };
-    call(client, async |mut api| api.remove_source(request.clone()).await).await?;
+    call_source_api(client, async |mut api| api.remove_source(request.clone()).await).await?;
     print_line(&format!("source {} removed", request.name))?;
     // `applied` is the time at which a deployment changed the stack, or 0 if it did not.
-    let applied =
-        source.stacks.iter().filter(|stack| stack.deployments.iter().any(|found| found.applied != 0));
-    let stacks: Vec<&str> = applied.map(|stack| stack.name.as_str()).collect();
+    let was_applied = |deployment: &SourceDeployment| deployment.applied != 0;
+    let deployed_stacks = source.stacks.iter().filter(|stack| stack.deployments.iter().any(was_applied));
+    let stacks: Vec<&str> = deployed_stacks.map(|stack| stack.name.as_str()).collect();
     if !stacks.is_empty() {
         eprintln!("Its stacks keep running. To remove them: wharf down {}", stacks.join(" "));
     }
@@ -276,9 +292,9 @@ async fn remove(client: &Client, name: String) -> Result<()> {
 }
 
 /// Prints the states of a stack's newest deployment, until it has ended or waits for approval. Deployments
-/// before `first_number` are ignored.
-async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
-    let mut updates = pin!(Watch::new(client, select(name)).updates());
+/// before `min_number` are ignored.
+async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
+    let mut updates = pin!(Watch::new(client, create_source_query(name)).updates());
     let mut printed = String::new();
     while let Some(update) = updates.next().await {
         let source = match update? {
@@ -290,7 +306,7 @@ async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
             return Err(Failure::failed(sanitize(&source.error)));
         }
         let wanted = find_stack(&source, name).and_then(SourceStack::wanted);
-        let Some(wanted) = wanted.filter(|wanted| wanted.number >= first_number) else { continue };
+        let Some(wanted) = wanted.filter(|wanted| wanted.number >= min_number) else { continue };
         let commit = describe_commit(wanted);
         let message = sanitize_lines(&wanted.message);
         let line = match wanted.state() {
@@ -306,11 +322,11 @@ async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
                 print_line(&format!("{} {commit}", wanted.state))?;
                 return queries::routes::print_stack_routes(client, name).await;
             }
-            _ if message.is_empty() => format!("{} {commit}", wanted.state),
-            // The deployment goes on, but has a message. While it is deploying, that is the reason for a
-            // rollback. Before that, it is a temporary error.
-            Some(DeploymentState::Deploying) => format!("rolling back {commit}"),
-            _ => format!("{message}; trying again"),
+            // In the remaining states, the command keeps following. A message then means trouble: while the
+            // commit is being deployed, it is the reason for a rollback, and before that, a temporary error.
+            Some(DeploymentState::Deploying) if !message.is_empty() => format!("rolling back {commit}"),
+            _ if !message.is_empty() => format!("{message}; trying again"),
+            _ => format!("{} {commit}", wanted.state),
         };
         if line != printed {
             print_line(&line)?;

@@ -18,8 +18,8 @@ const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 
 /// File that is being written. There are two kinds:
 ///
-/// * A new file (`create`) has a temporary name until `rename` or `create_name`. Dropping it deletes the
-///   temporary name.
+/// * A new file (`create`) has a temporary name until `rename` or `link_unless_exists`. Dropping it deletes
+///   the temporary name.
 /// * An existing file that is appended to (`open_end`) has its final name already, and is never deleted.
 pub(super) struct StagedFile {
     file: File,
@@ -104,7 +104,7 @@ impl StagedFile {
 
     /// Hard-links the file to its final path unless that path exists, and syncs the directory. Returns
     /// whether the link was created.
-    pub(super) fn create_name(self) -> io::Result<bool> {
+    pub(super) fn link_unless_exists(self) -> io::Result<bool> {
         // A file without a temporary name exists under its final path already.
         let Some(temporary) = &self.temporary else { return Ok(false) };
         match fs::hard_link(temporary, &self.path) {
@@ -166,8 +166,8 @@ mod tests {
         let first = stage(&path, b"first");
         let second = stage(&path, b"second");
         assert!(!path.exists());
-        assert!(first.create_name().unwrap());
-        assert!(!second.create_name().unwrap());
+        assert!(first.link_unless_exists().unwrap());
+        assert!(!second.link_unless_exists().unwrap());
         assert_eq!(fs::read(&path).unwrap(), b"first");
         stage(&path, b"third").rename().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"third");

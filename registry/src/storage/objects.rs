@@ -44,13 +44,14 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Objects {
     store: Arc<dyn ObjectStore>,
     /// Same store, but writing does not wait for the disk.
-    unsynced: Arc<dyn ObjectStore>,
+    unsynced_store: Arc<dyn ObjectStore>,
     /// Directory of the objects, or `None` for a bucket.
     root: Option<PathBuf>,
     /// Cached names of the objects in large directories.
     names: Arc<DirectoryNames>,
-    /// Paths of the latest changes, which standby replicas copy. Each write holds a guard from
-    /// `Journal::begin`, which records the path when the write ends.
+    /// Paths of the latest changes, which standby replicas copy. A write or deletion holds a guard from
+    /// `Journal::begin`, which records the path when it ends. The exceptions are `put_payload`, `put_parts`
+    /// and `delete_below`, which must not be used for changes that a standby has to learn from the journal.
     pub(super) journal: Arc<Journal>,
 }
 
@@ -58,16 +59,16 @@ impl Objects {
     /// Opens a directory, which must exist.
     pub(super) fn open_directory(root: PathBuf) -> Result<Self, StorageError> {
         let store = LocalFileSystem::new_with_prefix(&root)?;
-        let unsynced = Arc::new(store.clone());
+        let unsynced_store = Arc::new(store.clone());
         let store = Arc::new(store.with_fsync(true));
         let names = Arc::default();
-        Ok(Objects { store, unsynced, root: Some(root), names, journal: Arc::default() })
+        Ok(Objects { store, unsynced_store, root: Some(root), names, journal: Arc::default() })
     }
 
     /// Uses a bucket.
     pub(super) fn in_bucket(store: Arc<dyn ObjectStore>) -> Self {
         Objects {
-            unsynced: Arc::clone(&store),
+            unsynced_store: Arc::clone(&store),
             store,
             root: None,
             names: Arc::default(),
@@ -99,7 +100,7 @@ impl Objects {
         content: impl Into<Bytes>,
     ) -> Result<(), StorageError> {
         let _change = self.journal.begin(from_ref(path));
-        self.unsynced.put(path, content.into().into()).await?;
+        self.unsynced_store.put(path, content.into().into()).await?;
         Ok(())
     }
 
@@ -110,20 +111,21 @@ impl Objects {
     }
 
     /// Creates an object unless it exists, like [`Objects::create`]. The new object depends on the objects in
-    /// `unsynced`, which may not be on the disk yet. They are synced first, so that a power failure never
+    /// `dependencies`, which may not be on the disk yet. They are synced first, so that a power failure never
     /// leaves the new object without them.
     pub(super) async fn create_after(
         &self,
-        unsynced: &[Path],
+        dependencies: &[Path],
         path: &Path,
         content: String,
     ) -> Result<bool, StorageError> {
         let file = match self.file(path) {
-            Some(file) if !unsynced.is_empty() => file,
+            Some(file) if !dependencies.is_empty() => file,
             // There is nothing to sync first, or the store is a bucket, which needs no syncs.
             _ => return self.create(path, content).await,
         };
         let _change = self.journal.begin(from_ref(path));
+        // Writes the content to a temporary file, which readers do not see.
         let stage = move || {
             let mut staged = StagedFile::create(file)?;
             staged.write(content.as_bytes())?;
@@ -131,10 +133,11 @@ impl Objects {
             Ok(staged)
         };
         // The syncs run in parallel threads, so that the file system can combine them.
-        let unsynced = unsynced.iter().filter_map(|path| self.file(path));
-        let unsynced = unsynced.map(|file| run_blocking(WRITE, move || sync_if_exists(&file)));
-        let (staged, _) = tokio::try_join!(run_blocking(WRITE, stage), try_join_all(unsynced))?;
-        run_blocking(WRITE, move || staged.create_name()).await
+        let dependency_files = dependencies.iter().filter_map(|dependency| self.file(dependency));
+        let syncs = dependency_files.map(|file| run_blocking(WRITE_FAILED, move || sync_if_exists(&file)));
+        let (staged, _) = tokio::try_join!(run_blocking(WRITE_FAILED, stage), try_join_all(syncs))?;
+        // Only now does the object appear: the temporary file is hard-linked to its path, unless that exists.
+        run_blocking(WRITE_FAILED, move || staged.link_unless_exists()).await
     }
 
     /// Creates an object that may be lost in a power failure, unless it exists. Returns whether it was
@@ -145,16 +148,19 @@ impl Objects {
         content: impl Into<Bytes>,
     ) -> Result<bool, StorageError> {
         let _change = self.journal.begin(from_ref(path));
-        create(self.unsynced.as_ref(), path, content.into()).await
+        create(self.unsynced_store.as_ref(), path, content.into()).await
     }
 
     /// Creates or replaces an object with a payload in several parts.
+    ///
+    /// The journal does not record this. Only the content of blobs in a bucket is written this way, and
+    /// standbys copy only directories.
     pub(super) async fn put_payload(&self, path: &Path, payload: PutPayload) -> Result<(), StorageError> {
         self.store.put(path, payload).await?;
         Ok(())
     }
 
-    /// Starts writing an object in parts.
+    /// Starts writing an object in parts. As with `put_payload`, the journal does not record this.
     pub(super) async fn put_parts(&self, path: &Path) -> Result<Box<dyn MultipartUpload>, StorageError> {
         Ok(self.store.put_multipart(path).await?)
     }
@@ -214,6 +220,9 @@ impl Objects {
     }
 
     /// Deletes all objects below a path.
+    ///
+    /// In a directory, the journal does not record this. So it is only for the records of uploads, which
+    /// standbys do not copy.
     pub(super) async fn delete_below(&self, path: &Path) -> Result<(), StorageError> {
         let Some(root) = &self.root else {
             let paths = self.list(path).map_ok(|object| object.location).try_collect().await?;
@@ -244,7 +253,7 @@ impl Objects {
             return Ok(self.list(path).next().await.transpose()?.is_none());
         };
         let directory = root.join::<&str>(path.as_ref());
-        run_blocking(LIST, move || {
+        run_blocking(LIST_FAILED, move || {
             Ok(!walkdir::WalkDir::new(directory).into_iter().flatten().any(|entry| is_object(&entry)))
         })
         .await
@@ -265,7 +274,7 @@ impl Objects {
                 let directory = root.join::<&str>(path.as_ref());
                 let after = after.map(str::to_owned);
                 let cache = Arc::clone(&self.names);
-                run_blocking(LIST, move || cache.read(&directory, after.as_deref(), wanted)).await?
+                run_blocking(LIST_FAILED, move || cache.read(&directory, after.as_deref(), wanted)).await?
             }
             None => {
                 // A bucket lists its objects in byte order.
@@ -320,10 +329,11 @@ fn none_if_missing<T>(result: object_store::Result<T>) -> Result<Option<T>, Stor
     }
 }
 
-/// Operations in error messages.
-pub(super) const LIST: &str = "cannot list the store";
-pub(super) const WRITE: &str = "cannot write to the store";
+/// Beginnings of error messages, for `run_blocking`.
+pub(super) const LIST_FAILED: &str = "cannot list the store";
+pub(super) const WRITE_FAILED: &str = "cannot write to the store";
 
+/// Runs file operations in a blocking thread. `what` is the beginning of the message if they fail.
 pub(super) async fn run_blocking<T: Send + 'static>(
     what: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -185,7 +185,7 @@ fn check_issue_time(
     let (_, existing) = applicant.find_account(state);
     // Issue time of the token of the holder's latest login, if it was recorded.
     let latest = existing.and_then(|(_, account)| account.secret.as_ref()?.issued);
-    let reason = if state.find_login_removal(&applicant.subject).is_some_and(|removed| issued <= removed) {
+    let reason = if state.find_token_cutoff(&applicant.subject).is_some_and(|cutoff| issued <= cutoff) {
         "is from before the removal of its account"
     } else if latest.is_some_and(|latest| issued < latest) {
         "is older than that of the latest login"

@@ -68,8 +68,13 @@ impl Uploader {
         // From here on, users cannot cancel the upload.
         running.commit()?;
         agent.run(Step::AcceptUpload(NoArguments {})).await?;
-        let is_known =
-            || self.core.published.state().node(self.node).is_some_and(|node| node.volumes.holds(&self.name));
+        let is_known = || {
+            self.core
+                .published
+                .state()
+                .node(self.node)
+                .is_some_and(|node| node.volumes.has_data_of(&self.name))
+        };
         let reported = async {
             while !is_known() {
                 sleep(REPORT_INTERVAL).await;

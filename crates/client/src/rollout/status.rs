@@ -3,12 +3,35 @@
 //!
 //! `service_status` checks, in this order:
 //!
-//! 1. No node can ever run the service: failed.
-//! 2. The state of its rollout, if that decides the outcome.
-//! 3. A slot has used up its restart attempts: failed.
-//! 4. Enough tasks have reached their desired state, and no old task remains: done.
-//! 5. A slot keeps failing: failed. The cluster may retry for ever, so the client gives up by itself.
-//! 6. Otherwise the service is pending.
+//! 1. The service is being removed: pending.
+//! 2. No node can ever run the service: failed.
+//! 3. The state of its rollout, if that decides the outcome.
+//! 4. A slot has used up its restart attempts: failed.
+//! 5. Enough tasks have reached their desired state, and no old task remains: done.
+//! 6. A slot keeps failing: failed. The cluster may retry for ever, so the client gives up by itself.
+//! 7. Otherwise the service is pending.
+//!
+//! Each change of a service's template creates a numbered *version*. The fields `Service::template` and
+//! `Task::template` hold such a number: that of the current version, and that of the task's version.
+//!
+//! The controller sends these counts in `Service`:
+//!
+//! | field | counts | overlap |
+//! |---|---|---|
+//! | `desired` | tasks that should run; for a job, slots that have to complete | |
+//! | `running` | tasks of any version that run and need not stop | includes `up_to_date` |
+//! | `up_to_date` | running tasks that match the current version | part of `running` |
+//! | `finished` | slots whose task has completed and is not restarted | not in `running` |
+//! | `completed` | slots of a job that have completed; 0 for other services | for a job, equal to `finished` |
+//! | `preempted` | slots without a node, because a service of the same stack has preempted their tasks | not in `running` |
+//!
+//! Other fields say why tasks do not start:
+//!
+//! | field | meaning |
+//! |---|---|
+//! | `unplaced` | for each version, the reason why its tasks have no node at present |
+//! | `unplaceable` | true if that reason lasts until a user changes the service or a node |
+//! | `waiting` | text that names what the service waits for, such as a dependency or its first node; else empty |
 
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
@@ -49,7 +72,7 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     let stopping = tasks.iter().filter(|task| is_stopping(task)).count();
     // Tasks that more important tasks of their stack have preempted count as reached. The plan has announced
     // the preemption, so the command does not wait for them.
-    let reached = count_reached_or_completed(service, tasks).saturating_add(service.preempted);
+    let reached = count_reached_with_fallback(service, tasks).saturating_add(service.preempted);
     let has_surplus = !service.is_job() && service.running > service.desired;
     // A global service without a suitable node has no desired tasks, but is not done. It is recognized by
     // `waiting`, which names what a service waits for: a dependency, or a node that may become suitable.
@@ -78,30 +101,49 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
 /// Returns the status of a service if its rollout decides it. Returns `None` if the tasks have to decide.
 fn decide_by_rollout(service: &Service) -> Option<ServiceStatus> {
     let rollout = service.rollout.as_ref()?;
-    let status = rollout_status(service, rollout)?;
-    if matches!(status, ServiceStatus::Failed(_)) {
-        return Some(status);
+    let describe = || format!("{}{}", rollout.state, format_rollout_reason(service, rollout));
+    match rollout.state() {
+        Some(RolloutState::Paused | RolloutState::RollbackPaused | RolloutState::RolledBack) => {
+            Some(ServiceStatus::Failed(format!("the update is {}", describe())))
+        }
+        Some(RolloutState::Updating | RolloutState::RollingBack) => {
+            if rollout.awaits_promotion {
+                // Only a user can promote the canary, so waiting longer is useless.
+                Some(ServiceStatus::Done)
+            } else if should_await_rollout(service, rollout) {
+                Some(ServiceStatus::Pending(describe()))
+            } else {
+                None
+            }
+        }
+        // After a completed rollout, the tasks may still differ from the desired state. An unknown state
+        // comes from a newer controller.
+        Some(RolloutState::Completed) | None => None,
     }
-    // The rollout is in progress. If only a user can promote its canary, waiting longer is useless.
-    if rollout.awaits_promotion {
-        return Some(ServiceStatus::Done);
-    }
-    if rollout.canary {
-        return Some(status);
-    }
-    // Normally, the client waits for the cluster to end the rollout. In two cases it cannot:
-    // * A rollout never ends while the slot of a preempted task has no node.
-    // * The cluster does not report failures of a rollout that continues after failures.
-    if service.preempted > 0 || continues_on_failure(service) { None } else { Some(status) }
 }
 
-/// Like `count_reached`, but also counts the completed tasks of a service by itself, because controllers of
-/// version 0.1.0 do not include them in `finished`.
-fn count_reached_or_completed(service: &Service, tasks: &[&Task]) -> u32 {
+/// Returns whether the client leaves the outcome of a rollout in progress to the cluster, instead of judging
+/// the tasks itself.
+fn should_await_rollout(service: &Service, rollout: &Rollout) -> bool {
+    // The cluster judges a canary itself, and gives it up after failures even if the update is set to
+    // continue. So the client waits for that verdict, and the exceptions below do not apply.
+    if rollout.canary {
+        return true;
+    }
+    // In two cases, the client cannot rely on the cluster:
+    // * A rollout never ends while the slot of a preempted task has no node.
+    // * The cluster does not report failures of a rollout that continues after failures.
+    service.preempted == 0 && !continues_on_failure(service)
+}
+
+/// Returns `count_reached`, with a fallback for controllers of Wharf 0.1.0. They do not count completed tasks
+/// in `finished`, so the client also derives that number from `tasks`, and uses the larger result.
+fn count_reached_with_fallback(service: &Service, tasks: &[&Task]) -> u32 {
+    // The count of a job is `completed`, which does not depend on `finished`.
     if service.is_job() {
         return count_reached(service);
     }
-    count_reached(service).max(service.up_to_date + count_completed(service, tasks))
+    count_reached(service).max(service.up_to_date + count_finished_tasks(service, tasks))
 }
 
 /// Returns the status of a job that runs by a schedule or on request. `last_run` is the number of its last
@@ -129,27 +171,35 @@ pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
     }
 }
 
-/// Returns the number of tasks that have reached their desired state, including completed ones that are not
-/// restarted.
+/// Returns the number of slots that have reached their desired state, to be compared with `desired`. A slot
+/// of a job has to complete. A slot of another service has to run the current version, or to be `finished`.
 pub fn count_reached(service: &Service) -> u32 {
     if service.is_job() { service.completed } else { service.up_to_date + service.finished }
 }
 
-/// Returns the message for tasks without a node. If they only wait for another service (`is_wait`), nodes are
-/// not the cause.
+/// Returns the message for tasks without a node. `reason` is their entry in `unplaced`. Tasks that wait for
+/// another service also have such an entry, but nodes are then not the cause.
 fn explain_unplaced(service: &Service, reason: &str) -> String {
-    if service.is_wait() { reason.to_owned() } else { format!("no suitable node: {reason}") }
+    if service.waits_only_for_dependency() {
+        reason.to_owned()
+    } else {
+        format!("no suitable node: {reason}")
+    }
 }
 
 fn is_global(service: &Service) -> bool {
     service.mode.starts_with("global")
 }
 
-/// Returns the time for which new tasks have to stay up. Returns `None` for jobs, whose tasks end, and for
-/// updates, which the cluster monitors itself.
+/// Returns the time for which the client has to check that new tasks stay up. Returns `None`:
+///
+/// * for a job, whose tasks end
+/// * for an update, because the cluster monitors it. The exception is an update that continues after
+///   failures: the cluster never reports it as failed, so the client has to monitor it.
+/// * if the service sets no such time
 pub fn monitor_time(service: &Service) -> Option<Duration> {
-    let is_monitored = service.rollout.is_some() && !continues_on_failure(service);
-    if is_monitored || service.is_job() {
+    let is_monitored_by_cluster = service.rollout.is_some() && !continues_on_failure(service);
+    if is_monitored_by_cluster || service.is_job() {
         return None;
     }
     let update = service.spec.as_ref()?.update.as_ref()?;
@@ -181,7 +231,6 @@ fn restart_hint(service: &str) -> String {
 
 /// Returns the reason why tasks of the current version have no node.
 fn unplaced_reason(service: &Service) -> Option<&String> {
-    // `template` is the number of the current version. `unplaced` has one reason for each version.
     service.unplaced.get(&service.template)
 }
 
@@ -199,27 +248,17 @@ fn explain_no_matching_node(service: &Service) -> Option<String> {
     Some(format!("no node matches: {reason}"))
 }
 
-/// Returns `Pending` for a rollout in progress, and `Failed` for one that is paused or rolled back. Returns
-/// `None` for a completed rollout.
-fn rollout_status(service: &Service, rollout: &Rollout) -> Option<ServiceStatus> {
+/// Returns the text that follows the state of a rollout: a colon with the rollout's message or the reason why
+/// tasks have no node, or nothing. While the rollout is updating, it has both.
+fn format_rollout_reason(service: &Service, rollout: &Rollout) -> String {
     let has_message = !rollout.message.is_empty();
-    let reason = match unplaced_reason(service) {
+    match unplaced_reason(service) {
         Some(why) if has_message && rollout.state() == Some(RolloutState::Updating) => {
             format!(": {}; {}", rollout.message, explain_unplaced(service, why))
         }
         _ if has_message => format!(": {}", rollout.message),
         Some(why) => format!(": {}", explain_unplaced(service, why)),
         None => String::new(),
-    };
-    match rollout.state()? {
-        RolloutState::Updating | RolloutState::RollingBack => {
-            Some(ServiceStatus::Pending(format!("{}{reason}", rollout.state)))
-        }
-        RolloutState::Paused | RolloutState::RollbackPaused | RolloutState::RolledBack => {
-            Some(ServiceStatus::Failed(format!("the update is {}{reason}", rollout.state)))
-        }
-        // The tasks may still differ from the desired state.
-        RolloutState::Completed => None,
     }
 }
 
@@ -262,9 +301,9 @@ fn restart_policy(service: &Service) -> (Option<RestartCondition>, Option<u32>) 
     }
 }
 
-/// Returns the number of completed tasks of a service that the restart policy does not restart. A job counts
-/// its own.
-fn count_completed(service: &Service, tasks: &[&Task]) -> u32 {
+/// Derives `Service::finished` from the tasks of a service that is not a job: counts the completed tasks that
+/// the restart policy does not restart.
+fn count_finished_tasks(service: &Service, tasks: &[&Task]) -> u32 {
     let (condition, _) = restart_policy(service);
     if condition == Some(RestartCondition::Any) {
         return 0;

@@ -339,7 +339,7 @@ impl<'a> Locations<'a> {
                 events.extend(self.csi.add_placement(volume, node));
                 continue;
             }
-            let has_data = self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            let has_data = self.state.node(node).is_some_and(|node| node.volumes.has_data_of(name));
             if !has_data && volume.is_some_and(|volume| is_placed_on_write(volume, candidate)) {
                 continue;
             }

@@ -137,7 +137,7 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
         for volume in state.volumes().filter(|volume| volume.nodes.contains_key(&old)) {
             // If the new node reports no data of the volume, its backups are paused, so that backups of an
             // empty volume do not make the good ones expire.
-            if !successor.volumes.holds(&volume.name) {
+            if !successor.volumes.has_data_of(&volume.name) {
                 events.extend(backups::pause(state, volume));
             }
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: new });

@@ -1,4 +1,7 @@
 //! Named volumes: directories that outlive tasks, and the nodes that they are on.
+//!
+//! [`VolumeSpec`] is what a user declares, [`Volume`] adds what the cluster has done with it, and
+//! [`NodeVolumes`] is the data that one node has.
 
 use super::{BackupHistory, BackupPolicy, CsiSpec, CsiVolume, DirectorySpec, is_default};
 use crate::ids::{NodeId, Timestamp};
@@ -29,8 +32,8 @@ pub struct VolumeSpec {
     /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiSpec>>,
-    /// Present if the volume stands for a relative path of its stack's Compose file, such as `./data`. (Since
-    /// feature level 7.)
+    /// Present if the volume stands for a relative path of its stack's Compose file, such as `./data`. This
+    /// is unrelated to [`VolumeSpec::is_directory`]. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub directory: Option<Arc<DirectorySpec>>,
     /// Settings for a copy on a second node. (Since feature level 7.)
@@ -41,7 +44,8 @@ pub struct VolumeSpec {
 /// Name of the driver of all volumes without a plugin.
 pub const LOCAL_DRIVER: &str = "local";
 
-/// Nodes on which the volumes of a plugin have the same data.
+/// Nodes on which the volumes of a plugin have the same data. The names are those of Docker's plugin API, and
+/// have nothing to do with global services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PluginScope {
     /// Each node has its own volumes.
@@ -66,8 +70,8 @@ impl VolumeSpec {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns whether the data is in a directory of the node's agent, and not on another file system or in a
-    /// plugin.
+    /// Returns whether the data is in a plain directory of the node's agent, and not on another file system
+    /// or in a plugin. Only `driver` and `options` decide this, not the field `directory`.
     #[must_use]
     pub fn is_directory(&self) -> bool {
         super::is_directory_volume(&self.driver, &self.options)
@@ -82,73 +86,19 @@ impl VolumeSpec {
     }
 }
 
-/// Mount options whose values are passwords or keys: of CIFS, and of Ceph.
-const SECRET_OPTIONS: [&str; 4] = ["password", "password2", "pass", "secret"];
-/// Parts of the names of plugins' options whose values are probably secret.
-const SECRET_WORDS: [&str; 5] = ["pass", "secret", "key", "token", "credential"];
-/// Text that replaces a password, as in Docker.
-pub const MASK: &str = "********";
-
-/// Replaces the passwords in a list of mount options, so that the list can be shown.
-#[must_use]
-pub fn mask_mount_options(list: &str) -> String {
-    let mut shown: Vec<String> = Vec::new();
-    // A comma in a password is written twice, so `password=a,,b` splits into `password=a`, an empty part, and
-    // `b`. The last two parts belong to the password, and are dropped.
-    let mut is_after_password = false;
-    let mut is_after_double_comma = false;
-    for part in list.split(',') {
-        if is_after_double_comma {
-            is_after_double_comma = false;
-            continue;
-        }
-        if is_after_password && part.is_empty() {
-            is_after_double_comma = true;
-            continue;
-        }
-        let name = part.split_once('=').map(|(name, _)| name.trim());
-        let secret_name =
-            name.filter(|name| SECRET_OPTIONS.iter().any(|secret| secret.eq_ignore_ascii_case(name)));
-        is_after_password = secret_name.is_some();
-        shown.push(secret_name.map_or_else(|| part.to_owned(), |name| format!("{name}={MASK}")));
-    }
-    shown.join(",")
-}
-
-/// Replaces the passwords in the options of a volume (see [`VolumeSpec::options`]). In the mount options `o`,
-/// only the passwords are masked. Any other value is masked completely if it may be secret: by its name,
-/// because it is a list such as `user=a,token=b`, or because it is a URL with a password.
-pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
-    for (name, value) in options {
-        if name == "o" {
-            *value = mask_mount_options(value);
-        } else if has_secret_word(name) || (value.contains('=') && has_secret_word(value)) || has_login(value)
-        {
-            MASK.clone_into(value);
-        }
-    }
-}
-
-/// Replaces the passwords in the mount options of a CSI volume.
-pub fn mask_mount_flags(flags: &mut [String]) {
-    for flag in flags {
-        *flag = mask_mount_options(flag);
-    }
-}
-
-fn has_secret_word(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    SECRET_WORDS.iter().any(|word| text.contains(word))
-}
-
-/// Returns whether a text is a URL with a user and a password.
-fn has_login(text: &str) -> bool {
-    text.split_once("://")
-        .and_then(|(_, rest)| rest.split_once('@'))
-        .is_some_and(|(login, _)| login.contains(':'))
-}
-
 /// Named volume as stored by the cluster.
+///
+/// The kind of storage decides which fields are used:
+///
+/// | storage | fields |
+/// |---|---|
+/// | a plain directory on a node | `nodes`; `moving` during a move; `standby` if it is replicated |
+/// | a mount from `options`, such as NFS | `nodes` |
+/// | a volume plugin | `nodes`; `global` if all nodes see the same data |
+/// | a CSI driver | `csi`, while `nodes` stays empty |
+///
+/// `moving` and `hold` exclude each other, and neither begins while `removing` is set. A volume with
+/// `standby` changes its node by a handover instead of `moving`. `removing` clears `standby`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Full name.
@@ -176,11 +126,13 @@ pub struct Volume {
     /// it yet. If the task ends before it starts, the volume leaves the node. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unused_on: BTreeSet<NodeId>,
-    /// True if the volume's plugin has the global scope. (Since feature level 5.)
+    /// True if the volume's plugin has [`PluginScope::Global`], so that all nodes see the same data. (Since
+    /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub global: bool,
-    /// Set while an operation such as a restore keeps all tasks away from the volume: the number of that
-    /// operation. (Since feature level 5.)
+    /// Number of the *hold* on the volume, if there is one. A hold keeps all tasks away while an operation
+    /// such as a restore copies or replaces the data. The operation releases its volumes by this number.
+    /// (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub hold: Option<u64>,
     /// Last backups. (Since feature level 5.)
@@ -222,12 +174,14 @@ pub struct VolumeMove {
 #[serde(default)]
 pub struct NodeVolumes {
     /// Volumes that the node has data of, as last reported by its agent; `None` if the agent does not report
-    /// them.
+    /// them. This is unrelated to [`Volume::hold`].
     #[serde(skip_serializing_if = "is_default")]
     pub held: Option<Arc<BTreeSet<Arc<str>>>>,
-    /// Volumes whose data the agent still has to delete, because they were removed or moved away. The value
-    /// is `None` for all data under the name, or the number of a move to delete only what that move copied.
-    /// Until then no task on this node may use a volume of that name.
+    /// Volumes whose data the agent still has to delete, because they were removed or moved away. Until then,
+    /// no task on this node may use a volume of that name. The value says what to delete:
+    ///
+    /// * `None`: all data under the name
+    /// * the [`VolumeMove::number`] of a cancelled move to this node: only what that move has copied
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "discarded", skip_serializing_if = "is_default")]
     pub to_delete: BTreeMap<Arc<str>, Option<u64>>,
@@ -244,7 +198,7 @@ pub struct NodeVolumes {
 impl NodeVolumes {
     /// Returns whether the node has data of this volume that is not to be deleted.
     #[must_use]
-    pub fn holds(&self, name: &str) -> bool {
+    pub fn has_data_of(&self, name: &str) -> bool {
         self.held.as_ref().is_some_and(|held| held.contains(name)) && !self.to_delete.contains_key(name)
     }
 }

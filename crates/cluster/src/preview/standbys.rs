@@ -1,42 +1,60 @@
 //! The part of previews that concerns volumes with a standby, that is, a replica on a second node (see
 //! [`crate::standby`]): simulates failovers, and writes the notes about them.
 //!
-//! The *writer* is the node whose tasks use a volume. Volumes that fail over together form a *unit*. Its
-//! *order* names the writer, the standby and the phase, which is `Steady` unless the writer is being changed.
-//! A unit has a `delay` while its copy is too old.
+//! The *writer* is the node whose tasks use a volume. Volumes that fail over together form a *unit*. The
+//! unit's record has its *order*, which names the writer, the standby and the phase. The record also has a
+//! `delay` while the standby's copy is too old.
+//!
+//! The writer changes in two steps:
+//!
+//! 1. The phase leaves `Steady`. `TakeOver` begins an unplanned change, and `HandOver` a planned one.
+//! 2. `Promote` makes the standby the writer.
+//!
+//! A volume has two fields named `standby`: `spec.standby` is the user's request for one, and `standby` is
+//! the record of the unit, which exists once the cluster has acted on that request.
 
 use super::simulation::execute;
 use crate::{
     command::Command,
     ids::{Millis, NodeId},
-    model::{Service, StandbyPhase, StandbyStep},
+    model::{Service, StandbyOrder, StandbyPhase, StandbyStep},
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
 
-/// Makes the standby the writer of each unit whose writer is `leaving`, or whose change of the writer has
-/// begun. Units that could not fail over, or whose copy is too old, stay as they are.
-pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> bool) -> Result<(), Rejection> {
-    let units = copy.list_standby_units().into_iter().filter(|unit| {
-        let is_due = unit.record.order.phase != StandbyPhase::Steady || leaving(unit.record.order.writer);
-        is_due && unit.record.delay.is_none() && unit.check_switch(copy).is_ok()
-    });
-    let due: Vec<_> = units.map(|unit| (unit.record.order.unit.clone(), unit.record.order.phase)).collect();
-    let now = copy.now();
-    for (id, phase) in due {
-        if phase == StandbyPhase::Steady {
-            take_step(copy, &id, StandbyStep::TakeOver)?;
+/// In the simulated state of a preview, makes the standby the writer of each unit whose writer `is_leaving`,
+/// or whose change of the writer has begun. Units that could not fail over, or whose copy is too old, stay as
+/// they are.
+pub(super) fn promote_standbys(
+    simulated: &mut State,
+    is_leaving: impl Fn(NodeId) -> bool,
+) -> Result<(), Rejection> {
+    let mut due_units = Vec::new();
+    for unit in simulated.list_standby_units() {
+        let StandbyOrder { unit: unit_id, writer, phase, .. } = &unit.record.order;
+        let is_due = *phase != StandbyPhase::Steady || is_leaving(*writer);
+        if is_due && unit.record.delay.is_none() && unit.check_promotable(simulated).is_ok() {
+            due_units.push((unit_id.clone(), *phase));
         }
-        take_step(copy, &id, StandbyStep::Promote { copied: now, loss: Millis::ZERO })?;
+    }
+    let now = simulated.now();
+    for (unit_id, phase) in due_units {
+        // `Promote` is accepted only after a change of the writer has begun.
+        if phase == StandbyPhase::Steady {
+            take_step(simulated, &unit_id, StandbyStep::TakeOver)?;
+        }
+        // The time of the last copy and the span of lost writes only go into the volumes' history. A preview
+        // cannot know them, so it assumes a current copy.
+        take_step(simulated, &unit_id, StandbyStep::Promote { copied: now, loss: Millis::ZERO })?;
     }
     Ok(())
 }
 
-fn take_step(copy: &mut State, unit: &str, step: StandbyStep) -> Result<(), Rejection> {
-    let Some(change) = copy.find_standby_unit(unit).map(|unit| unit.create_change(step)) else {
+fn take_step(simulated: &mut State, unit_id: &str, step: StandbyStep) -> Result<(), Rejection> {
+    let Some(change) = simulated.find_standby_unit(unit_id).map(|unit| unit.create_change(step)) else {
         return Ok(());
     };
-    execute(copy, copy.now(), Command::Standby { change })
+    execute(simulated, simulated.now(), Command::Standby { change })
 }
 
 /// Returns what the loss of some nodes means for each volume that has its writer or its standby there.
@@ -44,14 +62,17 @@ fn take_step(copy: &mut State, unit: &str, step: StandbyStep) -> Result<(), Reje
 pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<String> {
     let mut notes = Vec::new();
     for unit in state.list_standby_units() {
-        let Some(id) = unit.record.order.standby else { continue };
-        let standby = state.node_name(id);
-        let effect = match (nodes.contains(&unit.record.order.writer), nodes.contains(&id)) {
+        let order = &unit.record.order;
+        let Some(standby_id) = order.standby else { continue };
+        let standby = state.node_name(standby_id);
+        let loses_writer = nodes.contains(&order.writer);
+        let loses_standby = nodes.contains(&standby_id);
+        let effect = match (loses_writer, loses_standby) {
             (false, false) => continue,
             (false, true) => format!("would lose its standby {standby}"),
             (true, true) => format!("would be lost together with its standby {standby}"),
-            (true, false) => match (unit.check_switch(state), &unit.record.delay) {
-                (Err(obstacle), _) => format!("could not fail over: {}", obstacle.0),
+            (true, false) => match (unit.check_promotable(state), &unit.record.delay) {
+                (Err(obstacle), _) => format!("could not fail over: {obstacle}"),
                 (Ok(_), Some(delay)) => {
                     format!("may not fail over, because its copy is old: {}", delay.reason)
                 }
@@ -69,14 +90,18 @@ pub(super) fn write_notes(before: &State, after: &State, service: &Service) -> V
     let notes = volumes.filter_map(|volume| {
         let name = &volume.name;
         if let Some(obstacle) = after.explain_missing_standby(volume) {
-            return Some(format!("volume {name} has no standby: {}", obstacle.0));
+            return Some(format!("volume {name} has no standby: {obstacle}"));
         }
+        // A volume that is on no node yet has no data to copy, so it needs no note.
         let previous = before.volume(name).filter(|previous| !previous.nodes.is_empty())?;
         let change = match (previous.spec.standby, volume.spec.standby) {
             (None, Some(_)) => "gets a standby",
+            // If the request never took effect, there is nothing to undo.
             (Some(_), None) if previous.standby.is_some() => "loses its standby",
             _ => return None,
         };
+        // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the
+        // data in both cases: into that file system, or back out of it.
         Some(format!("volume {name} {change}: its node copies the data, and then restarts the tasks"))
     });
     notes.collect()

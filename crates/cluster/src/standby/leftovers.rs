@@ -83,7 +83,7 @@ fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Optio
     }
     // The state assigns the volume to this node, but the node has only its copy.
     let is_home_without_data = volume.nodes.contains_key(&node)
-        && state.node(node).is_some_and(|own| !own.volumes.holds(&volume.name));
+        && state.node(node).is_some_and(|own| !own.volumes.has_data_of(&volume.name));
     // A copy from an abandoned epoch may have writes that the present writer never got.
     let is_from_abandoned_epoch = volume.standby_history.abandoned_epochs.contains(&epoch);
     if state.is_volume_lost(volume) || is_home_without_data || is_from_abandoned_epoch {

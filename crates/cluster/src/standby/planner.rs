@@ -224,7 +224,7 @@ impl Planner {
     fn choose_handover_step(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
         let order = &unit.record.order;
         // If the standby can no longer become the writer, the old writer resumes.
-        if unit.check_switch(state).is_err() {
+        if unit.check_promotable(state).is_err() {
             return Some(StandbyStep::Resume);
         }
         let report = self.find_fresh(order, Some(order.writer), now);
@@ -243,7 +243,7 @@ impl Planner {
         let order = &record.order;
         // A writer that is back resumes. Only a takeover that a user has forced goes on, as long as the
         // standby can still become the writer.
-        let must_go_on = record.is_forced && unit.check_switch(state).is_ok();
+        let must_go_on = record.is_forced && unit.check_promotable(state).is_ok();
         if has_state(state.node(order.writer), NodeState::Ready) && !must_go_on {
             return Some(StandbyStep::Resume);
         }

@@ -1,5 +1,9 @@
 //! Stores and queries the records of access control: accounts, groups, permits, quotas and OpenID Connect
 //! providers. Also remembers removed accounts, so that their old identity tokens stay invalid.
+//!
+//! A *login* is an account whose holder proves its identity with an identity token of such a provider. The
+//! field `secret` of a login is not a password. It has the hash of the *subject* that the tokens must name,
+//! and the issue time (`issued`) of the token with which the holder has last logged in.
 
 use super::{
     ReconcileQueue, State,
@@ -18,8 +22,18 @@ use crate::{
 use imbl::{OrdMap, Vector};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Time for which a removed account is remembered. The certificates of users last as long by default.
+/// Shortest time for which a removed account is remembered. Older entries are dropped only when another
+/// account is removed. The certificates of users last as long by default.
 const REMOVED_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// Reason why an account ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EndCause {
+    /// A command has removed or reset this very account.
+    Direct,
+    /// The account is a login, and ends because its provider was changed or removed.
+    Provider,
+}
 
 /// Records by kind and name, with an index.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -79,31 +93,33 @@ impl State {
         self.access.removed.iter().rev().find(|account| *account.id == *id).map(|account| &account.name)
     }
 
-    /// Returns the time up to which identity tokens are refused for the subject with this hash, because its
-    /// account was removed.
+    /// Returns the time up to which a subject's identity tokens are revoked, because its account was removed.
+    /// Tokens that were issued later are not affected. Returns `None` if no tokens are revoked.
     #[must_use]
-    pub fn find_login_removal(&self, subject: &str) -> Option<Timestamp> {
+    pub fn find_token_cutoff(&self, subject_hash: &str) -> Option<Timestamp> {
         let logins = self.access.removed.iter().filter_map(|account| account.login.as_ref());
-        logins.filter(|login| login.hash == subject).filter_map(|login| login.issued).max()
+        logins.filter(|login| login.hash == subject_hash).filter_map(|login| login.issued).max()
     }
 
     /// Adds an account that is about to be removed to the removed accounts, which exist from feature level 6
     /// on.
     ///
-    /// For an OpenID Connect login, this also stores up to which time of issue its identity tokens are
-    /// refused:
+    /// For a login, this also stores the cutoff that `find_token_cutoff` returns:
     ///
-    /// * up to now, if the account itself is removed (`is_direct`)
-    /// * only up to its latest login, if a change of its provider removes it. The provider's new rules judge
-    ///   later tokens.
-    pub(super) fn record_end_of_account(&mut self, name: &Arc<str>, is_direct: bool) {
+    /// * `EndCause::Direct`: all tokens that were issued up to now are revoked.
+    /// * `EndCause::Provider`: only tokens up to that of the latest login are revoked. The provider's new
+    ///   rules judge later tokens.
+    fn record_end_of_account(&mut self, name: &Arc<str>, cause: EndCause) {
         if self.level < Level::SIXTH {
             return;
         }
         let record = self.access_record(AccessKind::Account, name);
         let Some(AccessValue::Account(account)) = record.map(|record| &record.value) else { return };
+        // Only a login needs its `secret` kept, whose `issued` serves as the cutoff from now on.
         let mut login = if account.kind == AccountKind::Login { account.secret.clone() } else { None };
-        if is_direct && let Some(login) = &mut login {
+        if cause == EndCause::Direct
+            && let Some(login) = &mut login
+        {
             // The provider's clock may be ahead, so the latest login can be later than now.
             login.issued = login.issued.max(Some(self.now));
         }
@@ -116,16 +132,19 @@ impl State {
         removed.push_back(Arc::new(ended));
     }
 
-    /// Returns the labels for an object that a stack gives up, by declaring it as external. In a cluster with
-    /// accounts, a label with the stack's name is added, so that the stack's users keep their access to the
-    /// object.
-    pub(crate) fn label_released(
+    /// Returns the labels for a network, secret or config that a stack gives up, by declaring it as external.
+    /// In a cluster with accounts, a label with the stack's name is added, so that the stack's users keep
+    /// their access to the object.
+    pub(crate) fn add_former_stack_label(
         &self,
         labels: &BTreeMap<String, String>,
         stack: &str,
     ) -> BTreeMap<String, String> {
-        let owner = (!self.access.accounts.is_empty()).then(|| (STACK_LABEL.to_owned(), stack.to_owned()));
-        labels.clone().into_iter().chain(owner).collect()
+        let mut labels = labels.clone();
+        if !self.access.accounts.is_empty() {
+            labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+        }
+        labels
     }
 
     /// Returns all permits.
@@ -179,13 +198,14 @@ impl Domain for Accounts {
                     && state.account(&account.id).is_none()
                 {
                     // A reset replaces the account of this name by one with another id.
-                    state.record_end_of_account(&record.name, true);
+                    state.record_end_of_account(&record.name, EndCause::Direct);
                 }
                 state.access.insert(record.clone());
             }
             Event::AccessRemoved { kind, name, is_direct } => {
                 if *kind == AccessKind::Account {
-                    state.record_end_of_account(name, *is_direct);
+                    let cause = if *is_direct { EndCause::Direct } else { EndCause::Provider };
+                    state.record_end_of_account(name, cause);
                 }
                 state.access.remove(*kind, name);
             }
@@ -194,7 +214,9 @@ impl Domain for Accounts {
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, _: &State, event: &Event) {
-        // A stored record can change where tasks may be placed.
+        // The scheduler leaves a task without a node if it may not use a volume, or the namespaces of another
+        // task (`check_late_volume`, `check_late_entry`). A new permit can allow that, so the scheduler tries
+        // again.
         queue.needs_scheduling |= matches!(event, Event::AccessStored { .. });
     }
 }

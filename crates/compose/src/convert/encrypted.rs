@@ -5,7 +5,11 @@
 //! so the service is updated exactly when one of its values changes. This takes two steps:
 //!
 //! 1. `add_secret` makes the container refer to that secret. It needs no key.
-//! 2. `decrypt_variables` creates the content of the secret.
+//! 2. `decrypt_variables` creates the content of the secret: the value of each mark, by the mark's name.
+//!
+//! The node looks up the marks of the spec in that secret, so both steps must give a mark the same name. They
+//! share no state. Instead, each calls `rename_marks` on the service's environment, which gives the same
+//! result.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +21,7 @@ use wharf_sops::DataKey;
 
 use super::{cluster, compose, files::stored_secrets};
 use crate::{
-    encrypted::{MAX_BYTES, MarkNames, extract_variable_name},
+    encrypted::{MAX_TOTAL_BYTES, MarkNames, name_variable},
     parse::MAX_VARIABLE_SIZE,
 };
 
@@ -27,15 +31,22 @@ const MAX_NAME_LENGTH: usize = 63;
 /// Result of [`decrypt_variables`].
 #[derive(Default)]
 pub struct Decrypted {
-    /// Contents of secrets by full name. They replace or complete the secrets of the stack's spec.
+    /// Contents of secrets, by their full names. The caller puts them into the stack's spec. There are two
+    /// kinds:
+    ///
+    /// * the secret of each service with encrypted variables, which the spec does not have yet
+    /// * secrets of the project that contained marks, whose content in the spec has to be replaced
     pub secrets: BTreeMap<String, Vec<u8>>,
-    /// Warnings, without values.
+    /// Warnings about the env files. They contain no decrypted values, so they can be shown.
     pub warnings: Vec<String>,
 }
 
 /// Renames the marks in a container's environment, and returns a map from old to new names. The old names are
 /// numbered across the project (`PASSWORD#2`). The new names are numbered within this container, so that a
 /// change in another service does not update this service.
+///
+/// The new names must depend only on `project` and `environment`, because `add_secret` and
+/// `decrypt_variables` compute them separately.
 fn rename_marks(
     project: &compose::Project,
     environment: &mut BTreeMap<String, String>,
@@ -44,6 +55,7 @@ fn rename_marks(
     let mut renamed = BTreeMap::<String, String>::new();
     for value in environment.values_mut() {
         *value = replace_marks(value, |old| {
+            // A text that only looks like a mark stays as it is.
             if !project.encrypted.has_mark(old) {
                 return None;
             }
@@ -68,14 +80,16 @@ fn format_secret_name(project: &compose::Project, service: &str) -> String {
     format!("{}_{hash:08x}", project.name)
 }
 
-/// Lets a container with marks use the secret with their values. The stack declares that secret only after
-/// the decryption, so the cluster rejects a stack that was not decrypted.
+/// If a container's environment has marks, renames them, and adds a reference to the secret with their
+/// values. Only `decrypt_variables` creates that secret, so the cluster rejects a stack that was not
+/// decrypted.
 pub(super) fn add_secret(
     project: &compose::Project,
     service: &str,
     container: &mut cluster::ContainerSpec,
 ) -> Result<()> {
-    if rename_marks(project, &mut container.environment).is_empty() {
+    let renamed_marks = rename_marks(project, &mut container.environment);
+    if renamed_marks.is_empty() {
         return Ok(());
     }
     let source = format_secret_name(project, service);
@@ -109,16 +123,19 @@ pub fn uses_encrypted_variables(project: &compose::Project) -> bool {
     variables.chain(secrets).any(|text| project.encrypted.find_variable(text).is_some())
 }
 
-/// Decrypts the env files of a project, and inserts their values into its secrets. `keys` has the data key
-/// for each of [`EncryptedVariables::files`](compose::EncryptedVariables::files).
+/// Decrypts the env files of a project, and returns the contents of the secrets that need their values. Also
+/// replaces the marks in the secrets of `project` itself. The marks in the services' environments stay.
+///
+/// `keys` has the data key for each of [`EncryptedVariables::files`](compose::EncryptedVariables::files).
 ///
 /// # Errors
 /// If a file is damaged, or a value is invalid or too large.
 pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Result<Decrypted> {
     let mut decrypted = Decrypted::default();
-    let mut budget = MAX_BYTES;
+    let mut budget = MAX_TOTAL_BYTES;
     let values = project.encrypted.decrypt(keys, &mut decrypted.warnings)?;
-    // Replaces the marks in a text by their values. `budget` limits the total size of the results.
+    // Returns a text with its marks replaced by their values. A short text can repeat a long value very
+    // often, so all calls together may insert only as many bytes as `budget` allows.
     let mut insert_values = |text: &str| {
         insert_marked_values(text, &values, &mut budget)
             .context("the project is too large after decrypting it")
@@ -141,11 +158,16 @@ pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Re
     for (name, service) in &project.services {
         let mut environment = service.container.environment.clone();
         for (variable, value) in &environment {
+            // The node inserts the values when it starts the container. Here, the result is only measured, so
+            // that a variable which is too long is reported at deployment.
+            let decrypted_length = insert_values(value)?.len();
             ensure!(
-                variable.len() + insert_values(value)?.len() <= MAX_VARIABLE_SIZE,
+                variable.len() + decrypted_length <= MAX_VARIABLE_SIZE,
                 "services.{name}.environment: {variable:?} has more than the {MAX_VARIABLE_SIZE} bytes that Linux allows; use a secret"
             );
         }
+        // This repeats the renaming of `add_secret` on a copy, to learn the names that the service's spec
+        // has.
         let renamed = rename_marks(project, &mut environment).into_iter();
         let service_values: BTreeMap<String, String> =
             renamed.filter_map(|(old, new)| Some((new, values.get(&old)?.clone()))).collect();

@@ -1,6 +1,40 @@
-//! Keys of the Compose specification. `keys` are the supported ones, each with the type of its value
-//! ([`super::Kind`]) and the rule for merging several files (`Merge`). `unsupported` keys are errors, or are
-//! `ignored` with a warning.
+//! Keys of the Compose specification. Each `Shape` describes one kind of mapping:
+//!
+//! * `keys` are the supported keys, each written as `key(NAME, KIND, MERGE)`.
+//! * `unsupported` keys are errors (`unsupported_with_hint`), or have no effect and cause a warning
+//!   (`ignored`). Users see the text as a hint.
+//!
+//! Both lists must be sorted by name. The test `tables_are_sorted_and_unique` checks this, and `merge_keys`
+//! relies on it. `tests/compose/references.rs` derives `docs/compose-keys.md` and `docs/compose.schema.json`
+//! from these tables.
+//!
+//! The [`super::Kind`] says which keys are checked inside of the value:
+//!
+//! | kind | value | example |
+//! |---|---|---|
+//! | `Value` | usually a scalar or a list of scalars; not checked here | `image`, `dns` |
+//! | `Free` | has keys that the user chooses; not checked either | `labels` |
+//! | `Object(&S)` | a mapping with the keys of `S` | `deploy` |
+//! | `Named(&S)` | a mapping from the user's names to mappings with the keys of `S` | `services` |
+//! | `List(&S)` | a list of mappings with the keys of `S`, or of short forms | `ports` |
+//!
+//! The `Merge` rule applies if two files, or a service and the one that it extends, both set the key:
+//!
+//! | rule | result | use it for |
+//! |---|---|---|
+//! | `Replace` | the later value | scalars, and lists that are one value, such as `command` |
+//! | `Deep` | both mappings, merged key by key | `Object` and `Named` |
+//! | `Keyed` | the entries of both; the later value of a name wins | `Free` with `KEY=VALUE` pairs |
+//! | `Append` | both lists | lists in which repetitions may stay |
+//! | `Unique` | both lists, without repeated texts | sets, such as `cap_add` |
+//! | `Targets` | both lists; a later item replaces those with its target | mounts and devices |
+//! | `Files` | like `Targets`; an item without a target is known by its source | secrets and configs |
+//! | `Ports` | both lists; a later item replaces those with its address, ports and protocol | `ports` |
+//! | `Logging` | like `Deep`, but only the later value if the drivers differ | `logging` |
+//!
+//! For a new key, choose the kind by the form of its value. Take the rule that the Compose specification
+//! gives, or else the one from the last column. If a `Keyed` value may be a list of pairs, `normalise.rs`
+//! must also convert it to a mapping, because two lists would only be appended.
 
 use super::Kind::{Free, List, Named, Object, Value};
 use super::Merge::{Append, Deep, Files, Keyed, Logging, Ports, Replace, Targets, Unique};

@@ -12,7 +12,8 @@ use crate::{
     request::{Exchange, Refusal},
 };
 
-/// Number of current requests of each group that has any.
+/// Number of current requests of each group, by its host, client address or header value. An entry is removed
+/// when the last request of its group ends.
 type Counts = Arc<Mutex<HashMap<Vec<u8>, u32>>>;
 
 pub(crate) struct InFlightLimit {

@@ -48,9 +48,13 @@ pub fn parse_rule(text: &str, syntax: Syntax) -> Result<Rule> {
     Parser { rest: text, syntax, is_lenient: false, is_negated: false }.parse_all()
 }
 
-/// Returns a rule that matches all requests that an invalid rule may be meant for. An invalid matcher is
-/// assumed to match. If the structure is invalid, the result matches the hosts that can be found in the text,
-/// or all requests if there are none.
+/// Returns a rule that matches all requests that an invalid rule may be meant for.
+///
+/// * An invalid matcher is replaced so that the rule becomes wider: it matches every request, or none if it
+///   is negated. The exception is an invalid `Host` that is not negated, which matches only the hosts that
+///   can be found in its values.
+/// * If the structure is invalid, the result matches the hosts that can be found in the text, or all requests
+///   if there are none.
 #[must_use]
 pub fn estimate_rule(text: &str, syntax: Syntax) -> Rule {
     if let Ok(rule) = (Parser { rest: text, syntax, is_lenient: true, is_negated: false }).parse_all() {

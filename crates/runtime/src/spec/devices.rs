@@ -64,7 +64,9 @@ pub(crate) struct GrantedDevice {
     permissions: String,
 }
 
-/// Returns the devices of a container, without the devices that every container has.
+/// Returns the devices that the spec names, and all of the host's `/dev` for a privileged container. The
+/// devices that every container has (`STANDARD_DEVICES`) are left out, unless the spec names one by its own
+/// path.
 pub(crate) fn find_oci_devices(spec: &ContainerSpec) -> Result<Vec<GrantedDevice>, SpecError> {
     let mut granted: Vec<GrantedDevice> = Vec::new();
     let dev_directory = Device {

@@ -73,8 +73,9 @@ pub(crate) async fn request_plan(
         // This machine is a node that already has the data. Use it in place instead of uploading it, unless
         // that leaves more tasks without a node.
         let in_place = client.plan_stack(&located, completing_services).await?;
-        let count_unplaced =
-            |plan: &PlanStackResponse| plan.unplaced.iter().filter(|failure| !failure.is_wait()).count();
+        let count_unplaced = |plan: &PlanStackResponse| {
+            plan.unplaced.iter().filter(|failure| !failure.waits_only_for_dependency()).count()
+        };
         if count_unplaced(&in_place) <= count_unplaced(&planned) {
             *spec = located;
             planned = in_place;
@@ -158,8 +159,8 @@ fn format_remarks(style: Style, plan: &PlanStackResponse) -> String {
         let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
         let service = &failure.service;
         let reason = &failure.reason;
-        // Tasks that only wait for another service are not a problem.
-        text += &if failure.is_wait() {
+        // Tasks that only wait for another service are no problem.
+        text += &if failure.waits_only_for_dependency() {
             remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason)
         } else {
             remark(Ink::Red, &format!("No node for {tasks} of {service}:"), reason)

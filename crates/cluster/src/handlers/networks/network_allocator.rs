@@ -125,7 +125,8 @@ impl<'a> NetworkAllocator<'a> {
     /// access.
     fn release_from_stack(&mut self, network: &Network, stack: &Arc<str>) {
         let Network { name, spec, vni, subnet, .. } = network;
-        let spec = NetworkSpec { labels: self.state.label_released(&spec.labels, stack), ..spec.clone() };
+        let spec =
+            NetworkSpec { labels: self.state.add_former_stack_label(&spec.labels, stack), ..spec.clone() };
         self.add_event(Event::NetworkRecorded {
             name: name.clone(),
             stack: None,

@@ -149,7 +149,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
             begin_phase(state, record, StandbyPhase::Handover)
         }
         (StandbyStep::TakeOver, StandbyPhase::Steady) => {
-            unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
+            unit.check_promotable(state).map_err(|obstacle| refuse(unit, &obstacle))?;
             begin_phase(state, record, StandbyPhase::Takeover)
         }
         (StandbyStep::Resume, StandbyPhase::Handover | StandbyPhase::Takeover) => {
@@ -169,7 +169,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
 fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> EventsResult {
     let order = &unit.record.order;
     let from = order.writer;
-    let to = unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
+    let to = unit.check_promotable(state).map_err(|obstacle| refuse(unit, &obstacle))?;
     let is_handover = order.phase == StandbyPhase::Handover;
     let mut events = Vec::new();
     let mut tasks = BTreeSet::<TaskId>::new();
@@ -230,7 +230,7 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
-    if let Err(obstacle) = unit.check_switch(state) {
+    if let Err(obstacle) = unit.check_promotable(state) {
         return Some(Err(refuse(&unit, &obstacle)));
     }
     let record = match unit.record.order.phase {
@@ -262,7 +262,7 @@ pub(super) fn delete_on_former_nodes<'a>(
     let nodes = volume.standby_history.former_nodes.iter().filter_map(|id| state.node(*id));
     // The deletion of the volume reaches the other nodes anyway.
     let nodes =
-        nodes.filter(|node| !volume.nodes.contains_key(&node.id) && !node.volumes.holds(&volume.name));
+        nodes.filter(|node| !volume.nodes.contains_key(&node.id) && !node.volumes.has_data_of(&volume.name));
     nodes.map(|node| Event::VolumeDeletionRequested {
         name: volume.name.clone(),
         node: node.id,

@@ -160,7 +160,7 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
                 volume.spec.driver
             )));
         }
-        if !node.volumes.holds(name) {
+        if !node.volumes.has_data_of(name) {
             return Err(Rejection::not_found(format!("node {} has no data of volume {name}", node.name)));
         }
         Ok(vec![Event::VolumeDeletionRequested { name: volume.name.clone(), node: id, copied_by_move: None }])
@@ -218,7 +218,7 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let can_stop = |task: &Task| {
         let task_node = task.node.and_then(|task_node| state.node(task_node));
         lost_standby_in_restore
-            && node.volumes.holds(name)
+            && node.volumes.has_data_of(name)
             && task_node.is_some_and(|task_node| task_node.status.state == NodeState::Ready)
     };
     let tasks_elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));

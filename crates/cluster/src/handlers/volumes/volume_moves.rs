@@ -112,7 +112,7 @@ pub(crate) fn check_movable<'a>(
             to.name
         ));
     }
-    if to.volumes.holds(name) {
+    if to.volumes.has_data_of(name) {
         return reject(format!(
             "already has other data on {}; to delete that: wharf volume rm {name} --node {}; to use it instead: wharf \
              volume use {name} --node {}",

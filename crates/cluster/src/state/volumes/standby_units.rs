@@ -63,7 +63,7 @@ impl Unit<'_> {
     ///
     /// # Errors
     /// With the reason why it could not.
-    pub fn check_switch<'a>(&self, state: &'a State) -> Result<&'a Node, Obstacle> {
+    pub fn check_promotable<'a>(&self, state: &'a State) -> Result<&'a Node, Obstacle> {
         let order = &self.record.order;
         let standby = order.standby.and_then(|id| state.node(id));
         let standby = standby.ok_or_else(|| Obstacle("no node is its standby".to_owned()))?;
@@ -90,7 +90,7 @@ impl Unit<'_> {
     /// # Errors
     /// With the reason why it could not.
     pub fn check_handover(&self, state: &State) -> Result<(), Obstacle> {
-        self.check_switch(state)?;
+        self.check_promotable(state)?;
         if let Some(delay) = &self.record.delay {
             return Err(Obstacle(format!("its copy is too old: {}", delay.reason)));
         }
@@ -230,7 +230,7 @@ impl State {
                 return Err(Obstacle(format!("{} cannot start tasks at present", node.name)));
             }
             let has_data_on_node = |volume: &&&Volume| {
-                node.volumes.holds(&volume.name) || node.volumes.to_delete.contains_key(&volume.name)
+                node.volumes.has_data_of(&volume.name) || node.volumes.to_delete.contains_key(&volume.name)
             };
             match volumes.iter().find(has_data_on_node) {
                 Some(volume) => {

@@ -38,7 +38,7 @@ fn reported_volumes_are_recorded_once_the_level_supports_it() {
     cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     assert!(cluster.dispatcher.take_effects().has_commands);
     cluster.apply_proposals();
-    assert!(cluster.state.node(nodes[0]).unwrap().volumes.holds("shop_data"));
+    assert!(cluster.state.node(nodes[0]).unwrap().volumes.has_data_of("shop_data"));
     assert_eq!(cluster.state.volumes().count(), 1, "invalid names are ignored");
 
     // Repeating the same report changes nothing.
