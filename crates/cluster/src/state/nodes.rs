@@ -111,7 +111,7 @@ impl Domain for Nodes {
             }
             Event::NodeLabelled { node: id, .. } => Content::new("node", find_node_name(*id), "labelled", ""),
             // `trouble` is the agent's reason why its node can take no new tasks. All controllers must write
-            // the same history, and those of feature levels below 5 do not record this.
+            // the same history, and controllers of feature levels below 5 do not record this.
             Event::NodeDescribed { node: id, description } if state.level() >= Level::TROUBLE_HISTORY => {
                 let before = &state.node(*id)?.description;
                 if before.trouble == description.trouble {

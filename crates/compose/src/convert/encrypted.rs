@@ -21,7 +21,7 @@ use wharf_sops::DataKey;
 
 use super::{cluster, compose, files::stored_secrets};
 use crate::{
-    encrypted::{MAX_TOTAL_BYTES, MarkNames, name_variable},
+    encrypted::{MAX_TOTAL_BYTES, MarkNames, extract_variable_name},
     parse::MAX_VARIABLE_SIZE,
 };
 

@@ -357,7 +357,10 @@ const SERVICE_UNSUPPORTED: &[Unsupported] = &[
         "storage_opt",
         "the size of a container's file system is not limited: use a tmpfs with a size for files that may grow",
     ),
-    ignored("use_api_socket", "containers get no access to the Docker API and no registry logins"),
+    ignored(
+        "use_api_socket",
+        "mount /var/run/docker.sock for access to the Docker API; registry logins are not passed",
+    ),
 ];
 
 static BUILD: Shape = Shape {

@@ -308,7 +308,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         }
         @for failure in &plan.unplaced {
             @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
-            // Tasks that only wait for another service are no reason for a warning.
+            // Tasks that only wait for another service do not need a warning.
             @if failure.waits_only_for_dependency() {
                 p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) }
             } @else {

@@ -159,7 +159,7 @@ fn format_remarks(style: Style, plan: &PlanStackResponse) -> String {
         let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
         let service = &failure.service;
         let reason = &failure.reason;
-        // Tasks that only wait for another service are no problem.
+        // Tasks that only wait for another service are not a problem.
         text += &if failure.waits_only_for_dependency() {
             remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason)
         } else {
