@@ -248,6 +248,9 @@ impl TargetRoot {
                 let flags =
                     OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let mut file = File::from(openat(&parent, name, flags, Mode::from_raw_mode(0o600))?);
+                // The owner is set first, because a change of the owner clears file capabilities and
+                // set-user-ID bits.
+                fchown(&file, uid, gid)?;
                 match content {
                     Content::Text(text) => file.write_all(text.as_bytes())?,
                     Content::File(source, _) => {
@@ -256,8 +259,6 @@ impl TargetRoot {
                         copy_xattrs(&source, &file)?;
                     }
                 }
-                // The owner is set before the mode, because a change of the owner clears set-user-ID bits.
-                fchown(&file, uid, gid)?;
                 fchmod(&file, mode)?;
                 if let Some(times) = to_timestamps(node.mtime) {
                     futimens(&file, &times)?;
