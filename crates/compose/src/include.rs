@@ -118,12 +118,17 @@ fn parse_include(session: &mut Session<'_>, entry: &Node, key: &str, dir: &Path)
     Some(Include { files, dir: project_dir, env_files })
 }
 
-/// Parses a path or a list of paths. Returns `None` if an item is invalid or the list is empty.
+/// Parses a path or a list of paths. Reports an error and returns `None` if an item is invalid or the list is
+/// empty.
 fn parse_paths(session: &mut Session<'_>, node: &Node, key: &str, dir: &Path) -> Option<Vec<(PathBuf, Pos)>> {
     let items = match &node.value {
         Value::List(items) => items.as_slice(),
         Value::Null | Value::Scalar(_) | Value::Map(_) => std::slice::from_ref(node),
     };
+    if items.is_empty() {
+        session.report.error(node.pos, format!("{key}: the list is empty; name a file, or remove the key"));
+        return None;
+    }
     let mut found = Vec::new();
     for item in items {
         match item.as_text().filter(|text| !text.is_empty()) {
@@ -141,7 +146,7 @@ fn parse_paths(session: &mut Session<'_>, node: &Node, key: &str, dir: &Path) ->
             }
         }
     }
-    (found.len() == items.len() && !found.is_empty()).then_some(found)
+    (found.len() == items.len()).then_some(found)
 }
 
 /// Returns the variables of an included project: the variables of its env files and the variables of the

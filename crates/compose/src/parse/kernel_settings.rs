@@ -200,9 +200,8 @@ fn parse_weight(field: &Field<'_>, report: &mut Report) -> Option<u16> {
 }
 
 fn parse_rate(field: &Field<'_>, report: &mut Report) -> Option<u64> {
-    let text = field.raw_text()?;
-    match wharf_units::parse_bytes(text) {
-        Ok(0) => field.reject(report, "must be greater than 0"),
+    match field.raw_text().map(wharf_units::parse_bytes) {
+        Some(Ok(0)) => field.reject(report, "must be greater than 0"),
         _ => field.parse_bytes(report),
     }
 }
