@@ -65,6 +65,7 @@ impl ProxyConfig {
     fn apply_table(&mut self, update: &ProxyNews) {
         if self.ports.is_empty() {
             self.table = Arc::default();
+            self.problem.clear();
         } else if !update.table.is_empty() {
             // `update.table` leaves out what older agents cannot read. If it does, `full_table` has
             // everything.
