@@ -46,9 +46,8 @@ impl State {
     ) -> Vec<(&'a Arc<str>, &'a RegistryLogin)> {
         let mut hosts = BTreeSet::new();
         for host in registries {
-            if hosts.insert(host)
-                && let Some(registry) = self.registry(host)
-            {
+            hosts.insert(host);
+            if let Some(registry) = self.registry(host) {
                 hosts.extend(registry.mirrors.iter().map(String::as_str));
             }
         }
