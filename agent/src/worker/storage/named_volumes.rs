@@ -232,9 +232,9 @@ mod tests {
         assert_eq!(fs::read_dir(&volumes).unwrap().count(), 0, "an incomplete volume is deleted");
         // An empty directory does not count as data.
         fs::create_dir_all(volume_data_dir(&volumes, "v")).unwrap();
-        receive(2).finish().unwrap();
+        receive(2).rename_to_volume().unwrap();
         assert_eq!(stored().unwrap(), "2");
-        assert!(receive(3).finish().is_err(), "existing data is never replaced");
+        assert!(receive(3).rename_to_volume().is_err(), "existing data is never replaced");
         mark_removed(&volumes, "v", Some(3)).unwrap();
         assert_eq!(stored().unwrap(), "2");
         mark_removed(&volumes, "v", Some(2)).unwrap();

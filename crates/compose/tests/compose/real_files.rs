@@ -139,7 +139,7 @@ configs: {c: {content: x}}
             "com.docker.network.bridge.name: has no effect",
             "privileged: is read as true",
             "use_api_socket: has no effect",
-            "no access to the Docker API",
+            "for access to the Docker API",
             "the option \"cached\" has no effect",
             "the option \"z\" has no effect",
             "consistency: has no effect",
