@@ -39,7 +39,7 @@ pub(crate) struct MeasuredNode {
 }
 
 impl MetricsPort {
-    /// Opens the port for readers that send the token in a file.
+    /// Reads the bearer token from `token_file`, and listens at `address`. Scrapes must send this token.
     pub(crate) async fn open(address: SocketAddr, token_file: &Path) -> Result<Self> {
         let place = format!("--metrics-token-file {}", token_file.display());
         let text =
@@ -95,7 +95,7 @@ async fn answer(
     } else if sent.is_some_and(|sent| sent.ct_eq(token.as_bytes()).into()) {
         // The connection no longer counts towards `MAX_ANONYMOUS_CONNECTIONS`.
         admission.mark_authenticated();
-        (StatusCode::OK, write_page(node, &read_usage(&node.worker).await))
+        (StatusCode::OK, format_page(node, &read_usage(&node.worker).await))
     } else {
         (
             StatusCode::UNAUTHORIZED,
@@ -111,7 +111,7 @@ async fn answer(
 }
 
 /// Returns the metrics of the machine and of its containers, in Prometheus's text format.
-fn write_page(node: &MeasuredNode, usage: &NodeUsage) -> String {
+fn format_page(node: &MeasuredNode, usage: &NodeUsage) -> String {
     let name = node.worker.node_name();
     let mut page = Page::default();
     let labels = Labels::default().with("instance", name);

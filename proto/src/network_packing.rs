@@ -44,7 +44,7 @@ pub fn pack(update: &mut NetworkNews, changes: &TaskChanges<'_>) {
     }
     let lists = PackedNetworkLists {
         task_runs: tasks::create_runs(changes),
-        gone_tasks: write_column(changes.gone.iter().map(|task| task.0)),
+        gone_tasks: encode_column(changes.gone.iter().map(|task| task.0)),
         peer_runs: peers::take_runs(update),
     };
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(2));
@@ -69,14 +69,14 @@ pub fn unpack(update: &mut NetworkNews) -> Result<(), InvalidPacking> {
         return Err(InvalidPacking);
     }
     let lists = PackedNetworkLists::decode(&*encoded).map_err(|_| InvalidPacking)?;
-    update.gone_tasks.extend(read_column(&lists.gone_tasks).map(|id| TaskId(id).to_string()));
+    update.gone_tasks.extend(decode_column(&lists.gone_tasks).map(|id| TaskId(id).to_string()));
     lists.task_runs.iter().try_for_each(|run| tasks::expand_run(run, update))?;
     lists.peer_runs.iter().try_for_each(|run| peers::expand_run(run, update))
 }
 
 /// Returns a column: the difference of each value from the previous one, beginning at 0. For example, 100,
 /// 101, 99 becomes 100, 1, -2.
-fn write_column(values: impl Iterator<Item = u64>) -> Vec<i64> {
+fn encode_column(values: impl Iterator<Item = u64>) -> Vec<i64> {
     let mut previous = 0;
     let differences = values.map(|value| {
         let difference = value.wrapping_sub(previous).cast_signed();
@@ -87,7 +87,7 @@ fn write_column(values: impl Iterator<Item = u64>) -> Vec<i64> {
 }
 
 /// Returns the values of a column.
-fn read_column(column: &[i64]) -> impl Iterator<Item = u64> {
+fn decode_column(column: &[i64]) -> impl Iterator<Item = u64> {
     column.iter().scan(0_u64, |value, difference| {
         *value = value.wrapping_add_signed(*difference);
         Some(*value)

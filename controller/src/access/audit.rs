@@ -37,7 +37,8 @@ use wharf_cluster::{
 };
 use wharf_identity::{Identity, Role};
 
-/// Longest name in an entry, in bytes.
+/// Size at which the user's name in an entry is truncated. The entry of a refused request has this limit for
+/// its stack, object and detail, too.
 const MAX_NAME_BYTES: usize = 256;
 /// Actions that may begin without a committed entry if the controllers' disks are full, because they free
 /// space or save data. Their entries are queued.
@@ -86,7 +87,8 @@ pub(crate) fn attribute(mut entry: AuditEntry, user: &str, address: IpAddr) -> A
     entry
 }
 
-/// Truncates a text to `bytes`, and replaces its control characters.
+/// Truncates a text to at most `bytes` at a character boundary, and then appends `…`, which adds three bytes.
+/// A text that fits gets no `…`. Also replaces each control character by `?`.
 fn limit(text: &mut String, bytes: usize) {
     if text.len() > bytes {
         text.truncate((0..=bytes).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));

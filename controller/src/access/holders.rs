@@ -52,11 +52,14 @@ pub(crate) fn check_not_revoked(state: &State, identity: &Identity) -> Result<()
 }
 
 /// Queues a record that an admin's or a registry's certificate was used, unless a recent use is recorded.
+///
+/// The record is no audit entry, but shares the audit log's queue. This function runs for incoming calls,
+/// also on followers, and must not delay them. The queue merges repeated uses, and commits them through the
+/// leader in the background.
 pub(crate) fn note_use(core: &Core, caller: &Caller) {
-    // A container, and the leader when it acts for a user, have an identity without presenting its
-    // certificate.
-    let has_certificate = caller.container().is_none() && caller.delegation().is_none();
-    if !has_certificate {
+    // Two kinds of callers have an identity without presenting its certificate: a container, and the leader
+    // when it calls its own API in a user's name (a *delegation*), for example to deploy from Git.
+    if caller.container().is_some() || caller.delegation().is_some() {
         return;
     }
     let Some(identity) = caller.identity() else { return };
@@ -67,11 +70,12 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
     }
     let state = core.published.state();
     let address = || caller.remote_address().ip().to_canonical().to_string();
-    let used = state.certificate_holder(role, &identity.id).and_then(|holder| holder.used.as_ref());
-    let is_recent = used.is_some_and(|(at, from)| {
+    let last_use = state.certificate_holder(role, &identity.id).and_then(|holder| holder.used.as_ref());
+    let is_recent = last_use.is_some_and(|(at, from)| {
         let age = clock::now().duration_since(*at);
         age < NEW_ADDRESS_INTERVAL || (age < USE_INTERVAL && *from == address())
     });
+    // Records of certificates need the same feature level as the audit log.
     if !is_recent && audit::is_enabled(&state) {
         core.extension::<AuditQueue>().add_certificate(role, &identity.id, Some(address()));
     }
@@ -90,9 +94,11 @@ pub(crate) async fn record_new_authority(
     if is_new && state.certificate_holder(role, id).is_none_or(|holder| !holder.has_new_authority) {
         let id = id.to_owned();
         let authority = Some(hash.to_owned());
-        core.proposer
-            .propose(None, Command::RecordCertificate { role, id, address: None, authority })
-            .await?;
+        // An address would record a use of the certificate, which is left to `note_use`.
+        let command = Command::RecordCertificate { role, id, address: None, authority };
+        // A request id makes a repeated command return its first result. Repeating this one does no harm.
+        let request_id = None;
+        core.proposer.propose(request_id, command).await?;
     }
     Ok(())
 }

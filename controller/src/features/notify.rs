@@ -57,7 +57,7 @@ struct Delivery {
     /// Settings with which the task was started.
     spec: Arc<TargetSpec>,
     /// State between the attempts to reach the target. It is passed on to the target's next task.
-    memory: Arc<Mutex<DeliveryState>>,
+    delivery_state: Arc<Mutex<DeliveryState>>,
     task: AbortHandle,
 }
 
@@ -121,9 +121,11 @@ impl Deliveries {
             let spec = target.spec.clone();
             let previous = self.targets.get(&target.spec.name);
             if previous.is_none_or(|previous| previous.task.is_finished()) {
-                let memory = previous.map(|previous| previous.memory.clone()).unwrap_or_default();
-                let task = self.tasks.spawn(delivery::run(core.clone(), spec.clone(), memory.clone()));
-                self.targets.insert(spec.name.clone(), Delivery { spec, memory, task });
+                let delivery_state =
+                    previous.map(|previous| previous.delivery_state.clone()).unwrap_or_default();
+                let task =
+                    self.tasks.spawn(delivery::run(core.clone(), spec.clone(), delivery_state.clone()));
+                self.targets.insert(spec.name.clone(), Delivery { spec, delivery_state, task });
             }
         }
         Ok(())

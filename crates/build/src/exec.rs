@@ -181,13 +181,14 @@ pub struct BuiltImage {
 /// Builds images on this node. Cloning is cheap.
 #[derive(Clone)]
 pub struct Builder {
-    inner: Arc<Inner>,
+    inner: Arc<BuilderResources>,
     /// The same image store as in `inner`, for access to registries. After `for_machine_users`, this handle
     /// does not use the cluster's registry logins.
     images: Images,
 }
 
-struct Inner {
+/// Stores, caches and locks that all clones of [`Builder`] share.
+struct BuilderResources {
     images: Images,
     containers: Arc<dyn ContainerRunner>,
     files: FileStore,
@@ -241,7 +242,7 @@ impl Builder {
         }
         Ok(Builder {
             images: images.clone(),
-            inner: Arc::new(Inner {
+            inner: Arc::new(BuilderResources {
                 images,
                 containers,
                 files: FileStore::open(&root.join("files"))?,

@@ -88,7 +88,7 @@ impl Exposure {
 
     /// Returns a warning with its remedies, if everybody can connect to the usual port of a database.
     #[must_use]
-    pub fn write_warning(&self, service: &ServiceName) -> Option<String> {
+    pub fn format_warning(&self, service: &ServiceName) -> Option<String> {
         let database = DATABASES.iter().find(|(port, _)| self.targets.numbers().contains(port));
         let (port, database) = database?;
         if !self.is_public() || self.protocol != Protocol::Tcp {

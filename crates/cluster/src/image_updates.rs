@@ -273,7 +273,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         let message =
             if label.is_empty() { String::new() } else { format!("the image has the label {label}") };
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
-            .with_remedy(write_update_command(state, service, &best.image));
+            .with_remedy(format_update_command(state, service, &best.image));
     }
     let old_enough_at = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
     let Some(chosen) = usable.iter().find(|candidate| old_enough_at(candidate) <= now) else {
@@ -344,12 +344,12 @@ fn assess_without_update(state: &State, service: &Service, skipped: Option<&Imag
     };
     assessment.with_remedy(format!(
         "wait for a newer image, or try again: {}",
-        write_update_command(state, service, image)
+        format_update_command(state, service, image)
     ))
 }
 
 /// Returns the command with which a user installs an image. It runs the migrations first.
-fn write_update_command(state: &State, service: &Service, image: &str) -> String {
+fn format_update_command(state: &State, service: &Service, image: &str) -> String {
     let mut jobs = list_preceding_jobs(state, service);
     // A job needs all services that its dependencies need, and those dependencies too. So sorting by their
     // number puts each job after the jobs that it depends on.

@@ -141,11 +141,11 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         let has_placements = !planned.is_empty();
         placements.extend(planned);
         unplaced.extend(list_unplaced(&after, service));
-        let mut service_notes = notes::write_notes(state, &after, service, has_placements);
-        service_notes.extend(standbys::write_notes(state, &after, service));
+        let mut service_notes = notes::create_notes(state, &after, service, has_placements);
+        service_notes.extend(standbys::create_notes(state, &after, service));
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
-    notes.extend(crate::routing::write_notes(&after, spec));
+    notes.extend(crate::routing::create_notes(&after, spec));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),
         changes: collect_changes(state, spec, &events),

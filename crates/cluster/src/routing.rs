@@ -30,7 +30,7 @@ mod reach;
 mod shadows;
 
 pub use crate::state::{list_declaring_services, read_declarations};
-pub(crate) use notes::write_notes;
+pub(crate) use notes::create_notes;
 pub(crate) use ports::publishes_port;
 pub use ports::{PortOwner, runs_proxy};
 pub use reach::needs_ingress;

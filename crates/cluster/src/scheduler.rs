@@ -171,7 +171,7 @@ pub fn schedule(state: &State) -> Decisions {
     let mut groups: Vec<Group<'_>> =
         group_keys.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
     groups.sort_by_key(GroupOrder::of);
-    claims::hold_capacity(&mut view, &groups);
+    claims::renew_claims(&mut view, &groups);
     sleepers::reserve_all_capacity(&mut view);
     let mut decisions = order::place_groups(&view, &groups);
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));

@@ -39,14 +39,15 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 const REFRESH_AGE: Duration = Duration::from_secs(15);
 /// Age up to which the old history is shown during that read.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// Largest number of graphs that are kept.
+/// Largest number of histories in the cache.
 const MAX_CACHED: usize = 128;
 
 /// Largest number of points per route that `load_traffic` asks for. It only adds them up, so a few are
 /// enough.
 const TRAFFIC_POINTS: u32 = 13;
 
-/// Graphs of the open pages, oldest first.
+/// Histories that pages have requested recently, in the order in which their reads began. A request removes
+/// those older than `MAX_AGE`, whether or not their page is still open.
 static CACHE: Mutex<Vec<CachedGraphs>> = Mutex::new(Vec::new());
 
 /// Object whose graphs a page shows.

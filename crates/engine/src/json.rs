@@ -235,14 +235,14 @@ mod tests {
         labels: BTreeMap<String, String>,
         size: i64,
         timeout: Option<i64>,
-        inner: Inner,
-        list: Vec<Inner>,
+        inner: Nested,
+        list: Vec<Nested>,
         raw: Value,
     }
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
     #[serde(default, rename_all = "PascalCase")]
-    struct Inner {
+    struct Nested {
         flag: bool,
     }
 
@@ -257,7 +257,7 @@ mod tests {
             name: "a".to_owned(),
             cmd: Some(vec!["b".to_owned()]),
             labels: BTreeMap::from([("Key".to_owned(), "V".to_owned())]),
-            inner: Inner { flag: true },
+            inner: Nested { flag: true },
             raw: serde_json::json!({ "A": null }),
             ..Outer::default()
         };

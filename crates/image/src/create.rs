@@ -2,7 +2,7 @@
 //!
 //! A layer has three digests, as in the OCI image specification: the digest of its compressed blob, the *diff
 //! ID* of its uncompressed tar, and the *chain ID*, which also covers all layers below it. Unpacked layers
-//! are stored by chain ID. `Inner` holds the stores of this machine.
+//! are stored by chain ID. `SharedStores` holds the stores of this machine.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::formats::config::{ConfigFile, next_chain_id};
 use crate::formats::digest::{Digest, Hasher, Hashing};
 use crate::formats::manifest::{Descriptor, Manifest, media_type};
 use crate::formats::reference::ImageName;
-use crate::images::Inner;
+use crate::images::SharedStores;
 use crate::rootfs::layers::{CreatedLayer, LayerError};
 use crate::storage::content::BlobWriter;
 use crate::storage::store::ImageRecord;
@@ -24,7 +24,7 @@ use crate::storage::store::ImageRecord;
 pub(crate) type LayerWriter = Hashing<GzEncoder<BlobWriter>>;
 
 /// Creates a layer writer.
-pub(crate) fn create_layer_writer(inner: &Inner) -> Result<LayerWriter, LayerError> {
+pub(crate) fn create_layer_writer(inner: &SharedStores) -> Result<LayerWriter, LayerError> {
     let writer = inner.content.writer(Hasher::sha256())?;
     Ok(Hashing::new(create_gzip_encoder(writer), Hasher::sha256()))
 }
@@ -51,7 +51,7 @@ pub(crate) fn store_layer(
 /// Calls `pin` with the digests that garbage collection must keep. Returns the image's record, which is not
 /// stored yet.
 pub(crate) fn store_image_documents(
-    inner: &Inner,
+    inner: &SharedStores,
     config: ConfigFile,
     layers: Vec<Descriptor>,
     name: ImageName,

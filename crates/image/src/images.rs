@@ -117,7 +117,7 @@ impl std::ops::AddAssign for GarbageStats {
 /// Images in one directory. Cheap to clone; clones share downloads and caches.
 #[derive(Clone)]
 pub struct Images {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<SharedStores>,
     /// Set by [`Images::for_machine_users`]. These clients are then used instead of `inner.registry`.
     user_clients: Option<UserClients>,
 }
@@ -132,7 +132,7 @@ struct UserClients {
 }
 
 /// State that all clones of [`Images`] share.
-pub(crate) struct Inner {
+pub(crate) struct SharedStores {
     /// Blobs: manifests, configurations and compressed layers.
     pub content: ContentStore,
     /// Names of the images, and what each name refers to.
@@ -161,7 +161,7 @@ pub(crate) struct Inner {
     pub pins: PinCounts,
 }
 
-impl Inner {
+impl SharedStores {
     /// Returns the store of snapshots, or an error on a client, which has none.
     pub fn require_snapshots(&self) -> Result<&Snapshots, ImagesError> {
         self.snapshots.as_ref().ok_or(ImagesError::NotUnpacked)
@@ -180,7 +180,7 @@ impl Images {
         let snapshots = None;
         Ok(Images {
             user_clients: None,
-            inner: Arc::new(Inner {
+            inner: Arc::new(SharedStores {
                 content: ContentStore::open(&root.join("content"))?,
                 records: ImageStore::open(&root.join("images"))?,
                 snapshots,
@@ -329,7 +329,7 @@ impl Images {
     /// Runs blocking work on a separate thread.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Inner) -> Result<T, ImagesError> + Send + 'static,
+        work: impl FnOnce(&SharedStores) -> Result<T, ImagesError> + Send + 'static,
     ) -> Result<T, ImagesError> {
         let inner = self.inner.clone();
         tokio::task::spawn_blocking(move || work(&inner)).await.unwrap_or(Err(ImagesError::Stopped))

@@ -19,7 +19,7 @@ use crate::formats::compression::decompress;
 use crate::formats::config::{ConfigFile, History, ImageConfig, RootFs};
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::images::{Images, ImagesError, Inner};
+use crate::images::{Images, ImagesError, SharedStores};
 use crate::rootfs::layers::{CreatedLayer, LayerError};
 use crate::rootfs::unpack::{UnpackError, check_name};
 use crate::storage::pins::PinGuard;
@@ -105,7 +105,7 @@ impl Images {
 /// Stores the layer and the documents of an image, and protects them with `pinned`. Returns its record, which
 /// is not stored yet.
 fn create_image(
-    inner: &Inner,
+    inner: &SharedStores,
     source: &ImportSource,
     spec: ImportSpec,
     name: ImageName,

@@ -12,7 +12,7 @@ use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE, Manifest, search_content_store};
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::images::{Images, ImagesError, Inner};
+use crate::images::{Images, ImagesError, SharedStores};
 use crate::rootfs::layers::LayerError;
 use crate::storage::content::{ContentError, ContentStore};
 use crate::storage::local::{build_placeholder_name, is_unnamed};
@@ -76,7 +76,7 @@ struct ExtractedImage {
 
 /// Adds the blobs of an image to the store of this machine. `pinned` protects them from garbage collection.
 fn extract_image(
-    inner: &Inner,
+    inner: &SharedStores,
     archive: &ContentStore,
     image: LoadedImage,
     pinned: &mut PinGuard,
@@ -128,7 +128,7 @@ fn search_manifest(
 }
 
 /// Adds a blob of the archive to the store of this machine, as a hard link instead of a copy.
-fn extract_blob(inner: &Inner, archive: &ContentStore, digest: &Digest) -> Result<(), ContentError> {
+fn extract_blob(inner: &SharedStores, archive: &ContentStore, digest: &Digest) -> Result<(), ContentError> {
     if inner.content.contains(digest) {
         return Ok(());
     }

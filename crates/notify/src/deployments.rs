@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::texts::{write_deployment, write_images};
+use crate::texts::{create_deployment_message, create_new_images_message};
 use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
@@ -61,8 +61,8 @@ pub(crate) fn decide(
         ChangeSubject::Images(_) => None,
     });
     if let Some(name) = removed {
-        let message =
-            is_subscribed_to(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
+        let message = is_subscribed_to(name)
+            .then(|| create_deployment_message(format!("Removed: stack {name}"), &[], now, now));
         return Some(TargetUpdate {
             deployed: vec![(ChangeSubject::Stack(name.clone()), None)],
             message,
@@ -113,7 +113,7 @@ pub(crate) fn report_images(
     }
     (!deployed.is_empty()).then(|| TargetUpdate {
         deployed,
-        message: write_images(&images, now),
+        message: create_new_images_message(&images, now),
         ..TargetUpdate::default()
     })
 }
@@ -148,7 +148,7 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
         format!("{}: stack {}", if has_failed { "Deployment failed" } else { "Deployed" }, stack.name);
     // Without lines, no service has a new template, as after scaling. The change is then recorded without a
     // message.
-    let message = (!lines.is_empty()).then(|| write_deployment(title, &lines, stack.updated, now));
+    let message = (!lines.is_empty()).then(|| create_deployment_message(title, &lines, stack.updated, now));
     Some(TargetUpdate {
         deployed: vec![(ChangeSubject::Stack(stack.name.clone()), Some(stack.updated))],
         message,

@@ -94,7 +94,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// When it is no URL for HTTP.
-    pub fn parse_call(text: &str) -> Result<Self> {
+    pub fn parse_heartbeat(text: &str) -> Result<Self> {
         let url = parse_url(text)?;
         ensure!(
             matches!(url.scheme(), "https" | "http"),

@@ -123,7 +123,7 @@ impl Hook {
                 "unfurl_links": false,
                 "unfurl_media": false,
             })],
-            Format::Discord => vec![write_for_discord(message)],
+            Format::Discord => vec![format_for_discord(message)],
             Format::Telegram { chats } => {
                 // The text is wrapped in `pre`, where Telegram recognises no mentions and no links.
                 let text = format!("<b>{}</b>\n<pre>{}</pre>", escape_markup(title), escape_markup(text));
@@ -136,7 +136,7 @@ impl Hook {
                 };
                 chats.iter().map(write).collect()
             }
-            Format::Teams => vec![write_for_teams(message)],
+            Format::Teams => vec![format_for_teams(message)],
             Format::Ntfy => {
                 let (priority, tag) = match kind {
                     MessageKind::Critical => (4, "rotating_light"),
@@ -155,8 +155,8 @@ impl Hook {
                 };
                 vec![json!({"title": title, "message": text, "priority": priority})]
             }
-            Format::Pushover => vec![write_for_pushover(message)],
-            Format::Mattermost => vec![write_for_mattermost(message)],
+            Format::Pushover => vec![format_for_pushover(message)],
+            Format::Mattermost => vec![format_for_mattermost(message)],
             Format::Webhook(webhook) => {
                 return vec![self.create_webhook_request(webhook, message, cluster, now)];
             }
@@ -230,7 +230,7 @@ fn encode_form(fields: &Map<String, Value>) -> String {
 
 /// Wraps a text in a Markdown code block. Code blocks have no escapes, so a zero-width space after each
 /// backtick keeps the text from ending the block.
-fn write_code_block(text: &str) -> String {
+fn format_code_block(text: &str) -> String {
     let text: String = text.replace('`', "`\u{200b}").chars().take(CODE_BLOCK_CHARS).collect();
     format!("```\n{text}\n```")
 }
@@ -240,7 +240,7 @@ fn escape_markup(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-fn write_for_discord(message: &Message) -> Value {
+fn format_for_discord(message: &Message) -> Value {
     let mut title = String::new();
     for letter in message.title.chars() {
         if "\\*_~`|<>#[]@".contains(letter) {
@@ -255,13 +255,13 @@ fn write_for_discord(message: &Message) -> Value {
     };
     json!({
         "content": format!("**{title}**"),
-        "embeds": [{"description": write_code_block(&message.text), "color": colour}],
+        "embeds": [{"description": format_code_block(&message.text), "color": colour}],
         "allowed_mentions": {"parse": []},
     })
 }
 
 /// Returns an Adaptive Card. It uses `RichTextBlock`, because a `TextBlock` would interpret Markdown.
-fn write_for_teams(message: &Message) -> Value {
+fn format_for_teams(message: &Message) -> Value {
     let write_line = |text: &str, weight: &str| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text, "weight": weight}]});
     let lines = message.text.lines().filter(|line| !line.is_empty()).map(|line| write_line(line, "Default"));
     let body: Vec<Value> = std::iter::once(write_line(&message.title, "Bolder")).chain(lines).collect();
@@ -276,11 +276,11 @@ fn write_for_teams(message: &Message) -> Value {
 }
 
 /// Formats title and text as code, in which Mattermost recognises no mentions and no links.
-fn write_for_mattermost(message: &Message) -> Value {
-    json!({"text": format!("**`{}`**\n{}", message.title.replace('`', "'"), write_code_block(&message.text))})
+fn format_for_mattermost(message: &Message) -> Value {
+    json!({"text": format!("**`{}`**\n{}", message.title.replace('`', "'"), format_code_block(&message.text))})
 }
 
-fn write_for_pushover(message: &Message) -> Value {
+fn format_for_pushover(message: &Message) -> Value {
     let title: String = message.title.chars().take(PUSHOVER_TITLE_CHARS).collect();
     let mut text = message.text.clone();
     // Two characters are reserved for the line break and the ellipsis.

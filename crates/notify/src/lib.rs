@@ -36,7 +36,7 @@ pub use reporter::{Reporter, Situation, find_silence};
 pub use response::{Response, check_response};
 pub use retries::RetryDelays;
 pub use smtp::send_mail;
-pub use texts::{add_dropped_note, write_replacement, write_test};
+pub use texts::{add_dropped_note, create_replacement_message, create_test_message};
 
 /// Reason why a target has not accepted a message.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::{
     deployments,
-    texts::{Alert, MAX_NAME_BYTES, Resolution, clean, write_alerts, write_resolutions},
+    texts::{Alert, MAX_NAME_BYTES, Resolution, clean, create_alert_message, create_resolution_message},
 };
 use wharf_cluster::{
     access::{Action, Rights},
@@ -219,7 +219,7 @@ impl Reporter {
             let details = if may_read_details(rights, problem) { &problem.details[..] } else { &[] };
             alerts.push(Alert { problem, record, consequences, details, flap_delay });
         }
-        let message = write_alerts(&alerts, find_console_url(state).as_deref(), now);
+        let message = create_alert_message(&alerts, find_console_url(state).as_deref(), now);
         let reported =
             alerts.into_iter().map(|alert| (alert.problem.id.clone(), Some(alert.record))).collect();
         Some(TargetUpdate { reported, message, ..TargetUpdate::default() })
@@ -258,7 +258,7 @@ impl Reporter {
         });
         Some(TargetUpdate {
             reported: reported.collect(),
-            message: write_resolutions(&resolutions, now),
+            message: create_resolution_message(&resolutions, now),
             ..TargetUpdate::default()
         })
     }

@@ -85,7 +85,7 @@ fn create_message(kind: MessageKind, title: String, text: String, now: Timestamp
 
 /// Returns the title of a message about `count` problems, such as "Critical: Node a is down, and 1 more
 /// problem". `first` is the title of the first problem.
-fn write_title(word: &str, first: &str, count: usize) -> String {
+fn format_title(word: &str, first: &str, count: usize) -> String {
     match count {
         0 | 1 => format!("{word}: {first}"),
         2 => format!("{word}: {first}, and 1 more problem"),
@@ -138,7 +138,11 @@ fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, ending: &str) 
 
 /// Writes the message about new problems. The most severe alert must come first. `console` is the URL of the
 /// web console, if there is one.
-pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Timestamp) -> Option<Message> {
+pub(crate) fn create_alert_message(
+    alerts: &[Alert<'_>],
+    console: Option<&str>,
+    now: Timestamp,
+) -> Option<Message> {
     let first = &alerts.first()?.record;
     let (kind, word) = if first.is_critical {
         (MessageKind::Critical, "Critical")
@@ -159,7 +163,7 @@ pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Tim
     let problems = alerts.iter().take(MAX_IDS).map(|alert| alert.problem.id.clone()).collect();
     Some(Message {
         problems,
-        ..create_message(kind, write_title(word, &first.title, alerts.len()), text, now)
+        ..create_message(kind, format_title(word, &first.title, alerts.len()), text, now)
     })
 }
 
@@ -201,8 +205,8 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
 }
 
 /// Writes the message about problems that have ended.
-pub(crate) fn write_resolutions(resolutions: &[Resolution<'_>], now: Timestamp) -> Option<Message> {
-    let title = write_title("Resolved", &resolutions.first()?.record.title, resolutions.len());
+pub(crate) fn create_resolution_message(resolutions: &[Resolution<'_>], now: Timestamp) -> Option<Message> {
+    let title = format_title("Resolved", &resolutions.first()?.record.title, resolutions.len());
     let parts = resolutions.iter().map(|Resolution { id, record, ended_at: at }| {
         let id = clean(id, MAX_NAME_BYTES);
         let span = format_span(at.duration_since(record.since));
@@ -216,7 +220,12 @@ pub(crate) fn write_resolutions(resolutions: &[Resolution<'_>], now: Timestamp) 
 }
 
 /// Writes the message about a change of a stack at the time `at`. There is a line for each service.
-pub(crate) fn write_deployment(title: String, lines: &[String], at: Timestamp, now: Timestamp) -> Message {
+pub(crate) fn create_deployment_message(
+    title: String,
+    lines: &[String],
+    at: Timestamp,
+    now: Timestamp,
+) -> Message {
     let time = format!("Changed at {}", format_time(at));
     let parts =
         std::iter::once(&time).chain(lines).map(|line| Part::without_summary(clean(line, MAX_LINE_BYTES)));
@@ -224,7 +233,7 @@ pub(crate) fn write_deployment(title: String, lines: &[String], at: Timestamp, n
 }
 
 /// Writes the message about new images. Each has the name of its service, and the command that installs it.
-pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Option<Message> {
+pub(crate) fn create_new_images_message(images: &[(String, String)], now: Timestamp) -> Option<Message> {
     let title = match images {
         [] => return None,
         [(name, _)] => format!("New image for {name}"),
@@ -243,7 +252,7 @@ pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Optio
 
 /// Writes the message with which a user tries a target.
 #[must_use]
-pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
+pub fn create_test_message(target: &str, user: &str, now: Timestamp) -> Message {
     let text =
         format!("{} has sent this test to the target {target}. It works.", clean(user, MAX_NAME_BYTES));
     // A test is not queued, so the state machine gives it no number. The time serves as a unique number,
@@ -257,7 +266,7 @@ pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
 /// Writes the short note that replaces a message whose content the target refuses. Otherwise, that message
 /// would block all later messages.
 #[must_use]
-pub fn write_replacement(refused: &Message) -> Message {
+pub fn create_replacement_message(refused: &Message) -> Message {
     let text = format!(
         "This service has refused a message of {}. To see all problems: wharf status",
         format_time(refused.at)

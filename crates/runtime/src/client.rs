@@ -100,11 +100,13 @@ pub struct ShimsConfig {
 /// Containers of a node, each supervised by a shim.
 #[derive(Debug, Clone)]
 pub struct Shims {
-    inner: Arc<Inner>,
+    inner: Arc<ContainerManager>,
 }
 
+/// State that all clones of [`Shims`] share. Its methods do the synchronous work on the directories and
+/// processes of containers, while those of [`Shims`] talk to the shims.
 #[derive(Debug)]
-struct Inner {
+struct ContainerManager {
     config: ShimsConfig,
     shim: ShimProgram,
     /// Compiled system call filters (seccomp).
@@ -144,7 +146,7 @@ impl Shims {
         let empty_namespace = EmptyNamespace::create(&config.run_dir)
             .inspect_err(|error| tracing::debug!(%error, "cannot create an empty mount namespace"))
             .ok();
-        let inner = Inner {
+        let inner = ContainerManager {
             shim: ShimProgram::open(&config.shim)?,
             filters,
             empty_namespace,
@@ -167,7 +169,10 @@ impl Shims {
     }
 
     /// Runs blocking work on files and processes.
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce(&Inner) -> T + Send + 'static) -> T {
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ContainerManager) -> T + Send + 'static,
+    ) -> T {
         let inner = Arc::clone(&self.inner);
         match tokio::task::spawn_blocking(move || work(&inner)).await {
             Ok(result) => result,
@@ -214,7 +219,7 @@ impl Shims {
             return Ok(());
         }
         let path = config.cgroup_path.clone();
-        let thaw = move |inner: &Inner| inner.set_frozen(&config.id, &config.cgroup_path, false);
+        let thaw = move |inner: &ContainerManager| inner.set_frozen(&config.id, &config.cgroup_path, false);
         self.run_blocking(thaw).await.map_err(|e| io_error("cannot resume the processes of", &path, e))
     }
 
@@ -260,7 +265,7 @@ impl Shims {
             config => config?,
         };
         let path = config.cgroup_path.clone();
-        let kill = move |inner: &Inner| processes::kill_all(&inner.config.host, &config);
+        let kill = move |inner: &ContainerManager| processes::kill_all(&inner.config.host, &config);
         self.run_blocking(kill).await.map_err(|e| io_error("cannot kill the processes of", &path, e))
     }
 }
@@ -444,15 +449,17 @@ impl ContainerRuntime for Shims {
             return Err(RuntimeError::NotRunning(id.to_owned()));
         }
         let config = self.inner.shim_config(id)?;
-        let list = move |inner: &Inner| processes::list(&inner.config.host, &config);
+        let list = move |inner: &ContainerManager| processes::list(&inner.config.host, &config);
         let pids = self.run_blocking(list).await;
         Ok(pids.into_iter().filter_map(process_info::read).collect())
     }
 
     async fn has_process(&self, id: &str, pid: i32) -> bool {
         let Ok(config) = self.inner.shim_config(id) else { return false };
-        self.run_blocking(move |inner: &Inner| processes::list(&inner.config.host, &config).contains(&pid))
-            .await
+        self.run_blocking(move |inner: &ContainerManager| {
+            processes::list(&inner.config.host, &config).contains(&pid)
+        })
+        .await
     }
 
     async fn stats(&self, id: &str) -> Result<Stats, RuntimeError> {
@@ -461,7 +468,7 @@ impl ContainerRuntime for Shims {
         }
         let config = self.inner.shim_config(id)?;
         let first_process = self.inner.read_start(id)?.map(|started| started.pid);
-        let read = move |inner: &Inner| {
+        let read = move |inner: &ContainerManager| {
             let mut stats = processes::read_stats(&inner.config.host, &config);
             stats.interfaces = first_process.map(traffic::read_interfaces).unwrap_or_default();
             stats.node_cpu_nanos = node_stats::read_cpu_nanos();
@@ -484,7 +491,7 @@ impl ContainerRuntime for Shims {
         let container = self.inspect(id).await?;
         let path = container.cgroup.clone();
         let id = id.to_owned();
-        let set = move |inner: &Inner| inner.set_frozen(&id, &container.cgroup, paused);
+        let set = move |inner: &ContainerManager| inner.set_frozen(&id, &container.cgroup, paused);
         let action = if paused { "cannot pause the processes of" } else { "cannot resume the processes of" };
         self.run_blocking(set).await.map_err(|e| io_error(action, &path, e))
     }
@@ -495,8 +502,9 @@ impl ContainerRuntime for Shims {
         }
         let config = self.inner.shim_config(id)?;
         let resources = resources.clone();
-        let update =
-            move |inner: &Inner| update::update_limits(&inner.config.host, &config.cgroup_path, &resources);
+        let update = move |inner: &ContainerManager| {
+            update::update_limits(&inner.config.host, &config.cgroup_path, &resources)
+        };
         self.run_blocking(update).await
     }
 

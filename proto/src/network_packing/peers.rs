@@ -2,14 +2,14 @@
 //! receiving node.
 //!
 //! Consecutive peers that differ only in their id, their IPv4 address and their subnet form a *run*. A run
-//! has their common part once, and one *column* for each kind of number, which `write_column` encodes as
+//! has their common part once, and one *column* for each kind of number, which `encode_column` encodes as
 //! differences. A peer with a key of its own, as in an encrypted network, is a run by itself.
 
 use std::{mem::take, net::Ipv4Addr};
 
 use wharf_cluster::ids::NodeId;
 
-use super::{InvalidPacking, read_column, take_u32, write_column};
+use super::{InvalidPacking, decode_column, encode_column, take_u32};
 use crate::v1::{NetworkNews, NetworkPeer, PeerRun};
 
 /// Peer, split into its own numbers and the part that it may share with others.
@@ -48,9 +48,9 @@ pub(super) fn take_runs(update: &mut NetworkNews) -> Vec<PeerRun> {
             vni,
             common: Some(rows[0].common.clone()),
             prefix_length: rows[0].prefix_length,
-            nodes: write_column(rows.iter().map(|row| row.node.0)),
-            addresses: write_column(rows.iter().map(|row| row.address.to_bits().into())),
-            subnets: write_column(rows.iter().map(|row| row.subnet.to_bits().into())),
+            nodes: encode_column(rows.iter().map(|row| row.node.0)),
+            addresses: encode_column(rows.iter().map(|row| row.address.to_bits().into())),
+            subnets: encode_column(rows.iter().map(|row| row.subnet.to_bits().into())),
         }));
     }
     runs
@@ -77,9 +77,9 @@ fn take_row(peer: &mut NetworkPeer) -> Option<PeerRow> {
 pub(super) fn expand_run(run: &PeerRun, update: &mut NetworkNews) -> Result<(), InvalidPacking> {
     let (_, peers) = list_peer_lists(update).find(|(vni, _)| *vni == run.vni).ok_or(InvalidPacking)?;
     let common = run.common.as_ref().ok_or(InvalidPacking)?;
-    let mut addresses = read_column(&run.addresses);
-    let mut subnets = read_column(&run.subnets);
-    for node in read_column(&run.nodes) {
+    let mut addresses = decode_column(&run.addresses);
+    let mut subnets = decode_column(&run.subnets);
+    for node in decode_column(&run.nodes) {
         peers.push(NetworkPeer {
             node: NodeId(node).to_string(),
             address: Ipv4Addr::from_bits(take_u32(&mut addresses)?).to_string(),

@@ -4,13 +4,13 @@
 //! has ids and addresses as numbers, and from which both plain and packed lists can be written.
 //!
 //! In a packed list, consecutive tasks that differ only in these numbers form a *run*. A run has their common
-//! part once, and one *column* for each kind of number, which `write_column` encodes as differences.
+//! part once, and one *column* for each kind of number, which `encode_column` encodes as differences.
 
 use std::{borrow::Cow, net::Ipv4Addr};
 
 use wharf_cluster::ids::{NodeId, TaskId};
 
-use super::{InvalidPacking, read_column, take_u32, write_column};
+use super::{InvalidPacking, decode_column, encode_column, take_u32};
 use crate::v1::{AddressColumn, NetworkNews, TaskEndpoint, TaskRun};
 
 /// Reachable task, split into its own numbers and the part that the replicas of a service share.
@@ -111,25 +111,25 @@ fn create_run(rows: &[Cow<'_, TaskRow>]) -> TaskRun {
     // All rows have the same networks in the same order, so `position` selects the same network in each.
     let addresses = first.list_vnis().enumerate().map(|(position, vni)| AddressColumn {
         vni,
-        addresses: write_column(rows.iter().map(|row| row.addresses[position].1.to_bits().into())),
+        addresses: encode_column(rows.iter().map(|row| row.addresses[position].1.to_bits().into())),
     });
     TaskRun {
         common: Some(first.common.clone()),
         is_starting: first.is_starting,
         hostname_ends_with_slot: first.hostname_ends_with_slot,
-        ids: write_column(rows.iter().map(|row| row.id.0)),
-        nodes: write_column(rows.iter().map(|row| row.node.0)),
-        slots: write_column(rows.iter().map(|row| row.slot.into())),
+        ids: encode_column(rows.iter().map(|row| row.id.0)),
+        nodes: encode_column(rows.iter().map(|row| row.node.0)),
+        slots: encode_column(rows.iter().map(|row| row.slot.into())),
         addresses: addresses.collect(),
     }
 }
 
 /// Adds the tasks of a run to the plain lists of an update.
 pub(super) fn expand_run(run: &TaskRun, update: &mut NetworkNews) -> Result<(), InvalidPacking> {
-    let mut nodes = read_column(&run.nodes);
-    let mut slots = read_column(&run.slots);
+    let mut nodes = decode_column(&run.nodes);
+    let mut slots = decode_column(&run.slots);
     let mut address_columns: Vec<_> =
-        run.addresses.iter().map(|column| (column.vni, read_column(&column.addresses))).collect();
+        run.addresses.iter().map(|column| (column.vni, decode_column(&column.addresses))).collect();
     // One row serves all tasks of the run, because only its numbers change.
     let mut row = TaskRow {
         id: TaskId::default(),
@@ -140,7 +140,7 @@ pub(super) fn expand_run(run: &TaskRun, update: &mut NetworkNews) -> Result<(), 
         common: run.common.clone().ok_or(InvalidPacking)?,
         hostname_ends_with_slot: run.hostname_ends_with_slot,
     };
-    for id in read_column(&run.ids) {
+    for id in decode_column(&run.ids) {
         row.id = TaskId(id);
         row.node = NodeId(nodes.next().ok_or(InvalidPacking)?);
         row.slot = take_u32(&mut slots)?;

@@ -79,7 +79,7 @@ impl FileWriter {
             }
             Ok::<_, io::Error>(hasher)
         };
-        spawn_blocking(finish).await.unwrap_or_else(|error| Err(error.into())).map_err(write_error)
+        spawn_blocking(finish).await.unwrap_or_else(|error| Err(error.into())).map_err(convert_write_error)
     }
 
     /// Gives up writing. A new file is deleted. A file that was appended to keeps the extra data, but no
@@ -91,9 +91,9 @@ impl FileWriter {
 
     async fn wait_for_previous_part(&mut self) -> Result<State, StorageError> {
         if let Some(task) = self.running.take() {
-            return task.await.unwrap_or_else(|error| Err(error.into())).map_err(write_error);
+            return task.await.unwrap_or_else(|error| Err(error.into())).map_err(convert_write_error);
         }
-        self.state.take().ok_or_else(|| write_error(io::Error::other("an earlier part failed")))
+        self.state.take().ok_or_else(|| convert_write_error(io::Error::other("an earlier part failed")))
     }
 }
 
@@ -114,6 +114,6 @@ impl State {
     }
 }
 
-fn write_error(cause: io::Error) -> StorageError {
+fn convert_write_error(cause: io::Error) -> StorageError {
     StorageError::Io { what: "cannot store an upload".into(), cause }
 }

@@ -1,6 +1,6 @@
 //! Fuzz target for the URLs of targets of messages, and for the responses of their servers.
 
-use wharf_notify::{Endpoint, Response, Transport, check_response, write_test};
+use wharf_notify::{Endpoint, Response, Transport, check_response, create_test_message};
 use wharf_proto::cluster::ids::Timestamp;
 
 /// Parses the text as a URL. Its requests must go to the server that permits are checked for, and no header
@@ -8,8 +8,8 @@ use wharf_proto::cluster::ids::Timestamp;
 pub fn check(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let now = Timestamp(1_000_000);
-    for endpoint in [Endpoint::parse(&text), Endpoint::parse_call(&text)].into_iter().flatten() {
-        let message = endpoint.add_prefix(&write_test("ops", &text, now));
+    for endpoint in [Endpoint::parse(&text), Endpoint::parse_heartbeat(&text)].into_iter().flatten() {
+        let message = endpoint.add_prefix(&create_test_message("ops", &text, now));
         match &endpoint.transport {
             Transport::Http(hook) => {
                 for request in hook.create_requests(&message, "c", now) {

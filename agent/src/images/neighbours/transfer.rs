@@ -76,7 +76,8 @@ pub(super) fn read_through_leader(
     };
     let chunks =
         stream::once(open).try_flatten().map_err(|status| io::Error::other(status.message().to_owned()));
-    // There is no idle timeout, because the leader sends nothing while this transfer is queued behind others.
+    // `MAX_SILENCE` does not apply, because the leader sends nothing while this transfer is queued behind
+    // others. `min_throughput` still limits the wait, including the time in that queue.
     require_throughput(chunks.boxed(), min_throughput, Duration::MAX)
 }
 

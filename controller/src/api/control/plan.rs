@@ -1,8 +1,9 @@
 //! Preview of the changes that applying a stack would make (a *plan*).
 //!
 //! The spec passes through the same steps as in `stacks::apply_stack`, and `preview` then simulates the
-//! command. A *project* is the set of local files that the stack's relative bind mounts use. The cluster
-//! stores these files.
+//! command. A *project* is the Compose project: the files on the client's machine that the stack's relative
+//! bind mounts use, such as `./nginx.conf`. They are uploaded when the stack is applied, and the cluster
+//! stores them. A request for a plan only lists them.
 
 use std::collections::BTreeMap;
 
@@ -33,19 +34,28 @@ pub(super) async fn plan_stack(
     mut request: PlanStackRequest,
 ) -> Result<PlanStackResponse, Status> {
     let state = call.read_latest().await?.state;
-    // Separate the project's files from the spec.
+    // Take the list of the project's files out of the request. This rewrites the relative bind mounts in
+    // `request.spec`, so it must precede the conversion of that spec below.
     let project = StagedProject::take(call, &state, request.spec.as_mut())?;
     // The changes are planned for the current version of the stack, whatever it is.
     let expected_version = None;
     let has_full_spec = request.spec.is_some();
     let mut spec =
         stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
-    // The stored state has image names with a registry, and encoded secrets and configs. Only the same form
-    // of the specification can be compared with it.
+    // The next three steps compare `spec` with the state, or prepare for that, and each needs the result of
+    // the one before.
+    //
+    // 1. The state has image names with their registry, so `spec` needs the same form.
     state.qualify_images(&mut spec);
-    // Applying keeps automatic image updates and scaled replica counts, so the preview has to keep them, too.
-    let kept_images = if has_full_spec { keep_followed_images(&state, &mut spec) } else { Vec::new() };
+    // 2. A whole Compose file may still name an image that an automatic update has replaced, and must not
+    //    undo that update. `changes` are based on the stored spec, so an image in them is the user's choice.
+    let kept_image_notes = if has_full_spec { keep_followed_images(&state, &mut spec) } else { Vec::new() };
+    // 3. The command keeps the replica counts that autoscaling has chosen, for both kinds of request. `spec`
+    //    gets these counts too, because the response counts tasks from it. A service that is scaled to zero
+    //    wakes if its template changes, so the images must be final by now.
     wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
+
+    // Give the secrets, configs and project the form that the state stores. These two steps are independent.
     call.vault.encode_stack_contents(&state, &mut spec)?;
     project.set_version(&mut spec);
     // From here on, `state` is a copy in which the project's files are already stored.
@@ -59,7 +69,7 @@ pub(super) async fn plan_stack(
     let planned = tokio::task::spawn_blocking(move || {
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
-        planned.notes.extend(kept_images);
+        planned.notes.extend(kept_image_notes);
         planned.notes.extend(describe_preempted(&planned.preempted, &rights));
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));
@@ -95,15 +105,16 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
         let mut add_note =
             |text, is_warning| notes.push(PlannedNote { service: name.to_string(), text, is_warning });
         for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
-            match port.write_warning(&name) {
+            // There is a warning if everybody could connect to the usual port of a database.
+            match port.format_warning(&name) {
                 Some(warning) => add_note(warning, true),
                 None => add_note(port.to_string(), false),
             }
         }
-        if !wanted.allowed_sources.is_empty()
-            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress)
-            && state.nodes().any(|node| !node.description.limits_sources)
-        {
+        let has_restricted_ingress = !wanted.allowed_sources.is_empty()
+            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);
+        // An agent announces with `limits_sources` that it can restrict a port to source addresses.
+        if has_restricted_ingress && state.nodes().any(|node| !node.description.limits_sources) {
             let text =
                 "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
             add_note(text.to_owned(), false);
@@ -178,6 +189,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
                 service: unplaced.service.to_string(),
                 tasks: u32::try_from(unplaced.tasks).unwrap_or(u32::MAX),
                 reason: unplaced.reason.clone(),
+                // `is_wait` means that the tasks only wait for a service on which they depend.
                 awaits_dependency: unplaced.is_wait,
             })
             .collect(),
@@ -253,7 +265,12 @@ fn count_wanted_tasks(state: &State, name: &ServiceName) -> u32 {
 /// Returns the number of tasks that should run at the same time. Returns `None` if the spec has no such
 /// number: for global services, and for jobs that run by a schedule or on request.
 fn count_desired_tasks(spec: &StackSpec, name: &ServiceName) -> Option<u32> {
-    match spec.services.get(&*name.service).filter(|service| !service.has_runs())?.mode {
+    let service = spec.services.get(&*name.service)?;
+    // A job with a schedule or with parameters gets tasks for each of its runs, and not when it is applied.
+    if service.has_runs() {
+        return None;
+    }
+    match service.mode {
         Mode::Replicated { replicas } => Some(replicas),
         Mode::ReplicatedJob { completions, concurrent } => Some(completions.min(concurrent)),
         Mode::Global | Mode::GlobalJob => None,

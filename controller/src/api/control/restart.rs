@@ -1,5 +1,6 @@
-//! Restarts single tasks: stops each one, so that the orchestrator replaces it. Standalone containers keep
-//! their task, so their node restarts them instead.
+//! Restarts single tasks: stops or removes each one, so that the orchestrator replaces it. Tasks that would
+//! get no replacement are rejected. These include standalone containers, which keep their task; clients ask
+//! the container's node to restart it instead.
 
 use tonic::Status;
 

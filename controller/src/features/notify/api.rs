@@ -24,7 +24,7 @@ use wharf_cluster::{
     model::{NotifyChange, NotifyTarget, SentMessage, Silence, StackPattern, TargetSpec},
     state::State,
 };
-use wharf_notify::{DeliveryState, write_test};
+use wharf_notify::{DeliveryState, create_test_message};
 use wharf_problems::Kind;
 use wharf_proto::{
     convert::check_name,
@@ -181,7 +181,7 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
 /// Sends a test message, or calls the URL of a heartbeat once. `advice` is appended to the error.
 async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), Status> {
     call.record_decision(audit::describe("target.test", &*spec.name), Ok(())).await?;
-    let message = write_test(&spec.name, &call.actor.name, call.proposer.now());
+    let message = create_test_message(&spec.name, &call.actor.name, call.proposer.now());
     let mut memory = DeliveryState::default();
     let reason = match tokio::time::timeout(TEST_TIMEOUT, send(call, spec, &message, &mut memory)).await {
         Ok(Ok(_)) => return Ok(()),

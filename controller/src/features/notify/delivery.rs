@@ -1,9 +1,15 @@
-//! The tokio task that delivers to one notification channel (*target*).
+//! The tokio task that delivers to one notification channel (*target*). There are two kinds of targets:
 //!
-//! It sends the target's queued messages in order, and retries with backoff. A message is removed from the
-//! replicated queue only after the target has accepted it, so it arrives at least once. A target with a
-//! non-zero interval is a heartbeat instead: its URL is called at that interval while the leader has a
-//! quorum.
+//! * An ordinary target has a replicated queue of messages, which `deliver_queue` sends in order.
+//! * A *heartbeat* target gets no messages. `send_heartbeats` calls its URL at an interval, so that a
+//!   monitoring service notices when the calls stop.
+//!
+//! Failures are retried with backoff. A message is removed from the queue only after it was sent, so it can
+//! arrive twice if the leader changes in between. It arrives at least once, with these exceptions:
+//!
+//! * If the server refuses its content, a short note is sent in its place.
+//! * If some recipients accept it and the others refuse it, it counts as delivered (`Delivered::Partly`).
+//! * If the queue overflows, old messages are dropped. The next delivered message says how many.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +35,7 @@ use wharf_cluster::{
 };
 use wharf_notify::{
     Delivered, DeliveryState, Endpoint, Failure, FailureKind, HttpClient, Request, Response, RetryDelays,
-    Transport, add_dropped_note, send_mail, write_replacement, write_test,
+    Transport, add_dropped_note, create_replacement_message, create_test_message, send_mail,
 };
 use wharf_tls::{add_system_roots, configure_anonymous_client, http::HttpError, parse_authorities};
 
@@ -39,6 +45,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MAIL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size at which the rest of a response is ignored.
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
+/// Message number with which a heartbeat is recorded. No queued message has it.
+const NO_MESSAGE: u64 = 0;
+/// Stack for which a connection is checked. A target belongs to no stack, so the permits of all stacks in
+/// which its owner may deploy apply.
+const NO_STACK: Option<&str> = None;
 
 /// Returns the text that binds an encrypted URL to its target.
 pub(super) fn format_secret_binding(target: &str) -> String {
@@ -47,63 +58,109 @@ pub(super) fn format_secret_binding(target: &str) -> String {
 
 /// Parses the URL of a target. A non-zero `interval` makes it the URL of a heartbeat.
 pub(super) fn parse_url(url: &str, interval: Millis) -> anyhow::Result<Endpoint> {
-    if interval.is_zero() { Endpoint::parse(url) } else { Endpoint::parse_call(url) }
+    if interval.is_zero() { Endpoint::parse(url) } else { Endpoint::parse_heartbeat(url) }
 }
 
-/// Serves a target until it has no more work.
+/// Serves a target until it is removed or, unless it is a heartbeat target, until its queue is empty.
+///
+/// `delivery_state` is what one attempt remembers for the next: the recipients that already have the current
+/// message, and the session with a Matrix server. The caller passes it on to the target's next tokio task.
 pub(super) async fn run(
     core: Arc<Core>,
     spec: Arc<TargetSpec>,
-    memory: Arc<Mutex<DeliveryState>>,
+    delivery_state: Arc<Mutex<DeliveryState>>,
+) -> Result<(), WriteError> {
+    let mut delivery_state = delivery_state.lock().await;
+    if spec.is_heartbeat() {
+        send_heartbeats(&core, &spec, &mut delivery_state).await
+    } else {
+        deliver_queue(&core, &spec, &mut delivery_state).await
+    }
+}
+
+/// Sends the queued messages of a target, the oldest first, until none is left or the target is removed.
+async fn deliver_queue(
+    core: &Core,
+    spec: &TargetSpec,
+    delivery_state: &mut DeliveryState,
 ) -> Result<(), WriteError> {
     let mut delays = RetryDelays::default();
-    let interval = spec.interval.to_duration();
-    let is_heartbeat = !interval.is_zero();
-    let mut memory = memory.lock().await;
     loop {
         let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };
-        let message = if !is_heartbeat {
-            let Some(oldest) = target.waiting.front() else { return Ok(()) };
-            let mut message = Message::clone(oldest);
-            add_dropped_note(&mut message, target.dropped);
-            message
-        } else if core.read_latest().await.is_ok() {
-            // A heartbeat sends no text, so this message is only a placeholder. Its number is 0.
-            Message { number: 0, ..write_test(&spec.name, "", clock::now()) }
-        } else {
-            // A leader without a majority must not say that the cluster is alive.
+        let Some(oldest) = target.waiting.front() else { return Ok(()) };
+        let mut message = Message::clone(oldest);
+        add_dropped_note(&mut message, target.dropped);
+        let started = Instant::now();
+        let mut result = send(core, spec, &message, delivery_state).await;
+        // A message whose content the server refuses would block the queue for ever. So a short note is sent
+        // in its place, which says that a message was refused.
+        if result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Content) {
+            result = send(core, spec, &create_replacement_message(&message), delivery_state).await;
+        }
+        record(core, &target, message.number, &result).await?;
+        wait_for_next_attempt(core, spec, &result, started, &mut delays).await;
+    }
+}
+
+/// Calls the URL of a heartbeat target at its interval, until the target is removed.
+async fn send_heartbeats(
+    core: &Core,
+    spec: &TargetSpec,
+    delivery_state: &mut DeliveryState,
+) -> Result<(), WriteError> {
+    let mut delays = RetryDelays::default();
+    loop {
+        let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };
+        // This read needs a quorum. A leader without one must not say that the cluster is alive.
+        if core.read_latest().await.is_err() {
             sleep(PAUSE).await;
             continue;
-        };
-        let started = Instant::now();
-        let mut result = send(&core, &spec, &message, &mut memory).await;
-        // If the server refuses the content, a short note replaces the message, which would otherwise block
-        // the queue.
-        if !is_heartbeat && result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Content) {
-            result = send(&core, &spec, &write_replacement(&message), &mut memory).await;
         }
-        record(&core, &target, message.number, &result).await?;
-        match result {
-            Ok(_) => {
-                delays = RetryDelays::default();
-                sleep(interval.saturating_sub(started.elapsed()).max(PAUSE)).await;
-            }
-            Err(failure) => {
-                // Wait for the backoff delay, or until a user's test shows that the target works again.
-                let _ = timeout(delays.choose(&failure, interval), wait_for_repair(&core, &spec.name)).await;
-            }
+        // `send` requires a message, but a heartbeat is a request without a body. So the text of this one is
+        // never sent, and needs no user name.
+        let user = "";
+        let placeholder =
+            Message { number: NO_MESSAGE, ..create_test_message(&spec.name, user, clock::now()) };
+        let started = Instant::now();
+        let result = send(core, spec, &placeholder, delivery_state).await;
+        record(core, &target, NO_MESSAGE, &result).await?;
+        wait_for_next_attempt(core, spec, &result, started, &mut delays).await;
+    }
+}
+
+/// Waits after an attempt that began at `started` and ended with `result`. A success resets the backoff.
+async fn wait_for_next_attempt(
+    core: &Core,
+    spec: &TargetSpec,
+    result: &Result<Delivered, Failure>,
+    started: Instant,
+    delays: &mut RetryDelays,
+) {
+    // Only a heartbeat target has an interval. For the others it is zero, so they wait `PAUSE` after a
+    // success.
+    let interval = spec.interval.to_duration();
+    match result {
+        Ok(_) => {
+            *delays = RetryDelays::default();
+            sleep(interval.saturating_sub(started.elapsed()).max(PAUSE)).await;
+        }
+        Err(failure) => {
+            // Wait for the backoff delay, or until a user's test shows that the target works again.
+            let _ = timeout(delays.choose(failure, interval), wait_for_repair(core, &spec.name)).await;
         }
     }
 }
 
-/// Stores the result of an attempt to send the message with this number. A success removes the message from
-/// the queue.
+/// Stores the result of an attempt to send the message with this number, or a heartbeat (`NO_MESSAGE`). A
+/// complete or partial delivery removes the message from the queue.
 async fn record(
     core: &Core,
     target: &NotifyTarget,
     number: u64,
     result: &Result<Delivered, Failure>,
 ) -> Result<(), WriteError> {
+    // `target.failure` is the reason why the last attempt has failed, and is empty after a complete delivery.
+    // `reason` has the same form, so that the two can be compared.
     let reason = match result {
         Ok(Delivered::Completely) => "",
         Ok(Delivered::Partly(reason)) | Err(Failure { reason, .. }) => reason.as_str(),
@@ -113,8 +170,9 @@ async fn record(
     if has_failure_changed && !reason.is_empty() {
         tracing::warn!(name, reason, "cannot reach a notification channel");
     }
-    // A repeated failure, and a heartbeat (number 0) with the same result, need no write.
-    if !has_failure_changed && (result.is_err() || number == 0) {
+    // A write is needed only to change the stored failure, or to remove a message from the queue.
+    let removes_message = result.is_ok() && number != NO_MESSAGE;
+    if !has_failure_changed && !removes_message {
         return Ok(());
     }
     let change = match result {
@@ -143,7 +201,7 @@ pub(super) async fn send(
     core: &Core,
     spec: &TargetSpec,
     message: &Message,
-    memory: &mut DeliveryState,
+    delivery_state: &mut DeliveryState,
 ) -> Result<Delivered, Failure> {
     let state = core.published.state();
     let key = core.vault.key_for_stored_data(&state).map_err(|status| Failure::new(status.message()))?;
@@ -156,13 +214,17 @@ pub(super) async fn send(
     let message = endpoint.add_prefix(message);
     let client = CheckedClient { core, rights: &rights, ca_pem: &spec.ca_pem };
     match &endpoint.transport {
-        Transport::Http(hook) => hook.deliver(&client, memory, &message, &cluster, clock::now()).await,
-        Transport::Matrix(matrix) => matrix.deliver(&client, memory, &message, &cluster, clock::now()).await,
+        Transport::Http(hook) => {
+            hook.deliver(&client, delivery_state, &message, &cluster, clock::now()).await
+        }
+        Transport::Matrix(matrix) => {
+            matrix.deliver(&client, delivery_state, &message, &cluster, clock::now()).await
+        }
         Transport::Smtp(mail) => {
             let (host, port) = endpoint.find_server();
             // Check that the target's owner may make a controller connect to this server.
             let destination =
-                admit(&core.published.state(), &rights, None, host, port).await.map_err(Failure::new)?;
+                admit(&core.published.state(), &rights, NO_STACK, host, port).await.map_err(Failure::new)?;
             let ca_pem = spec.ca_pem.clone();
             let tls =
                 tokio::task::spawn_blocking(move || configure_tls(&ca_pem)).await.map_err(Failure::new)?;
@@ -188,7 +250,8 @@ impl HttpClient for CheckedClient<'_> {
         let Request { method, url, headers, body } = request;
         let method = Method::from_bytes(method.as_bytes()).map_err(Failure::new)?;
         let builder =
-            prepare_request(&self.core.published.state(), self.rights, None, method, url, self.ca_pem).await;
+            prepare_request(&self.core.published.state(), self.rights, NO_STACK, method, url, self.ca_pem)
+                .await;
         let mut builder = builder.map_err(Failure::new)?;
         // Some services refuse requests without this header.
         if headers.iter().all(|(name, _)| name != "user-agent") {

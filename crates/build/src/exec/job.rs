@@ -24,7 +24,7 @@ use wharf_image::{
 use super::cache::Record;
 use super::error::BuildError;
 use super::remote::RemoteRecords;
-use super::{BuildSpec, Builder, Inner, stage};
+use super::{BuildSpec, Builder, BuilderResources, stage};
 use crate::events::{Event, EventHandler, StepWork};
 use crate::graph::Origin;
 use crate::tree::FileTree;
@@ -53,7 +53,7 @@ pub(super) type StageFuture = Shared<BoxFuture<'static, Result<Arc<StageResult>,
 /// State that all stages of a build share.
 pub(super) struct BuildState {
     /// Stores and caches that all builds of this node share.
-    pub inner: Arc<Inner>,
+    pub inner: Arc<BuilderResources>,
     /// The same image store as in `inner`, but with only those registry logins that the build's user may use.
     pub images: Images,
     pub spec: BuildSpec,

@@ -17,7 +17,7 @@ const MAX_NAMED_MOUNTS: usize = 3;
 
 /// Returns the notes about `service`. `before` is the current state, and `after` the predicted one, from
 /// which `service` is taken. `has_placements` is true if new tasks of the service find a node.
-pub(super) fn write_notes(
+pub(super) fn create_notes(
     before: &State,
     after: &State,
     service: &Service,

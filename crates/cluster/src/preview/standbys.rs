@@ -85,7 +85,7 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
 }
 
 /// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.
-pub(super) fn write_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
+pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
     let volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
     let notes = volumes.filter_map(|volume| {
         let name = &volume.name;

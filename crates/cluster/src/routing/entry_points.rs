@@ -3,7 +3,7 @@
 //!
 //! Labels that were written for Traefik rely on these settings without naming them. They are taken from the
 //! first of: the Traefik files that an admin has uploaded, the command line of a Traefik service in the
-//! router's stack, and the cluster's default. `write_inheritance_notes` tells users the result in a plan.
+//! router's stack, and the cluster's default. `create_inheritance_notes` tells users the result in a plan.
 
 use super::{Routing, certificates::choose_issuer, helpers::may_rely_on};
 use crate::{
@@ -92,7 +92,7 @@ impl<'a> Inheritance<'a> {
 
 /// Returns notes for the plan of a stack: how the routes with inherited settings will be served, and which
 /// Traefik services provide such settings.
-pub(super) fn write_inheritance_notes(
+pub(super) fn create_inheritance_notes(
     state: &State,
     routing: &Routing,
     stack: &str,

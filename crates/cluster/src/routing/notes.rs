@@ -2,7 +2,7 @@
 //! at which the proxies do not listen because a service publishes them.
 
 use super::{
-    Routing, describe_shadow, entry_points::write_inheritance_notes, publishes_port, read_declarations,
+    Routing, describe_shadow, entry_points::create_inheritance_notes, publishes_port, read_declarations,
     runs_proxy,
 };
 use crate::{
@@ -16,7 +16,7 @@ use wharf_routes::{
 };
 
 /// Returns the notes for the services of a stack. `after` is the state that the plan predicts.
-pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
+pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
     let settings = after.proxy_settings();
     let mut notes = Vec::new();
     // Deriving the routing table is expensive, so it is only done if the stack has routers or a port of the
@@ -60,7 +60,7 @@ pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, 
         let routing = Routing::derive(after);
         notes.extend(describe_routes(&routing, &spec.name));
         notes.extend(describe_port_owners(&routing, &spec.name));
-        notes.extend(write_inheritance_notes(after, &routing, &spec.name));
+        notes.extend(create_inheritance_notes(after, &routing, &spec.name));
     }
     notes
 }

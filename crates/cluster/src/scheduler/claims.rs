@@ -1,9 +1,15 @@
-//! Reserves the capacity that a preemption frees for the preempting tasks. Preempted tasks need time to stop,
+//! Claims the capacity that a preemption frees for the preempting tasks. Preempted tasks need time to stop,
 //! and end one after the other. If another task took their capacity meanwhile, they would have stopped in
 //! vain.
 //!
-//! A *claim* adds a task to the load of a node in the scheduler's view, beside the tasks that still have to
-//! leave. So no other task gets the capacity, neither now nor by a later claim.
+//! The *view* is the scheduler's working copy of the nodes and their loads. A *claim* adds a task to the load
+//! of a node in the view, beside the tasks that still have to leave. So no other task gets the capacity,
+//! neither now nor by a later claim. Each run of the scheduler has a new view, and calls in this order:
+//!
+//! 1. `renew_claims` repeats the claims of earlier runs, which the state records in `Task::claimed_node`.
+//! 2. `take_claimed_capacity` ends the claims of a group when it is that group's turn, and places the tasks
+//!    whose capacity has become free.
+//! 3. `claim` makes a new claim if the module `preemption` finds capacity for a task that is still unplaced.
 //!
 //! A *group* is the tasks of one service and template version that have no node. A *position* is the index of
 //! a node in the view.
@@ -19,14 +25,17 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Results of the decisions so far about tasks that leave their nodes.
+/// What the current run of the scheduler has decided about capacity, as far as the loads do not show it. The
+/// claims themselves are not stored here, but as tasks in the loads.
 #[derive(Clone, Default)]
 pub(super) struct Claims {
-    /// Tasks that will stop because of these decisions.
+    /// Tasks that will stop because of this run's preemptions: the victims, and the tasks that the preempting
+    /// tasks replace.
     pub(super) leaving: BTreeSet<TaskId>,
-    /// Tasks whose capacity is reserved for their own successors.
+    /// Tasks whose capacity goes to the next task of their own slot (`ClusterView::reserve_for_successor`),
+    /// so that no other task can claim it.
     pub(super) promised: BTreeSet<TaskId>,
-    /// Capacity that is reserved for services that have scaled to zero, and has been added to the loads.
+    /// Capacity that the module `sleepers` has added to the loads, for services that have scaled to zero.
     pub(super) reserved_capacity: Vec<ReservedCapacity>,
 }
 
@@ -37,6 +46,7 @@ pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad 
     let entry = &view.entries()[position];
     let mut load = NodeLoad::clone(&entry.load);
     for task in state.list_live_tasks(entry.node.id) {
+        // The task was already asked to stop (`Shutdown` or `Remove`), or this run will ask it to.
         let is_leaving = task.desired > DesiredState::Running || view.claims.leaving.contains(&task.id);
         if is_leaving && !view.claims.promised.contains(&task.id) {
             state.release_capacity(&mut load, task);
@@ -62,6 +72,9 @@ pub(super) fn list_replaced<'a>(
 
 /// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and the tasks that
 /// it replaces have ended.
+///
+/// Does nothing if the task does not fit. Callers need not know that: `take_claimed_capacity` can end a claim
+/// that was never made, and checks the node again before it places the task.
 pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usize, task: &Task) {
     let mut load = predict_load(view, position);
     let candidate = group.candidate(task.slot);
@@ -77,36 +90,37 @@ pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usi
     }
 }
 
-/// Keeps the capacity that earlier preemptions have freed, before any of the `groups` is placed.
-pub(super) fn hold_capacity(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
+/// Claims the capacity that earlier preemptions have freed, before any of the `groups` is placed.
+pub(super) fn renew_claims(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
     let state = view.state();
     if !state.has_priorities() {
         return;
     }
     for group in groups {
         let claimed = list_claimed(group, view);
-        // A group that waits for another service holds no capacity, because that service may need it.
+        // A group that waits for another service claims no capacity, because that service may need it.
         if !claimed.is_empty() && group.find_wait().is_none() {
             for (task, position) in claimed {
                 claim(group, view, position, task);
             }
         }
     }
-    // The tasks to place include successors of preempted tasks. The services that have preempted these keep
-    // their capacity even while their own tasks are restarted.
+    // The tasks to place include successors of preempted tasks. These must not get their old capacity back
+    // while a task of their preemptor (the service that has preempted them) is restarted.
     let successors = groups
         .iter()
         .filter(|group| group.has_replacements)
         .flat_map(|group| group.tasks().take(MAX_PLACEMENTS));
     let preemptors: BTreeSet<ServiceId> = successors.filter_map(|task| state.find_preemptor(task)).collect();
     for service in preemptors {
-        hold_capacity_for_restarts(view, service);
+        claim_for_restarts(view, service);
     }
 }
 
-/// Keeps the capacity of a service's tasks that have failed and will be restarted. Otherwise the tasks that
-/// it has preempted would return after each failure, only to be preempted again.
-fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
+/// Claims the capacity of a service's tasks that have failed and will be restarted, for the whole run.
+/// Otherwise the tasks that the service has preempted would return after each failure, only to be preempted
+/// again.
+fn claim_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let state = view.state();
     let Some(service) = state.service(id) else { return };
     if service.removing || !matches!(service.spec.mode, Mode::Replicated { .. }) {
@@ -121,17 +135,19 @@ fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     // Find the slots whose newest task has failed with the current template, and has no successor yet.
     let failed = state.slots_of(id).filter_map(|(_, tasks)| {
         let last = *tasks.last()?;
-        let is_unreplaced = last.desired <= DesiredState::Running && !last.lost;
+        // When the orchestrator replaces a task, it sets the task's desired state to `Shutdown` or later. A
+        // lost task has already handed its slot to another task.
+        let still_has_slot = last.desired <= DesiredState::Running && !last.lost;
         let awaits_restart =
-            has_failed(last) && is_unreplaced && last.template_version == service.template_version;
+            has_failed(last) && still_has_slot && last.template_version == service.template_version;
         (awaits_restart && !tasks.iter().any(|task| task.is_wanted())).then_some(last)
     });
     let failed: Vec<_> = failed.collect();
     if failed.is_empty() {
         return;
     }
-    // These tasks get no successor, for example because the restart policy has given up. They need no
-    // capacity.
+    // The orchestrator will create no successor for these tasks, for example because the restart policy has
+    // given up. So their slots need no capacity.
     let given_up = find_unreplaced_tasks(state, service);
     for task in failed {
         let is_given_up = state.slot_tasks(id, task.slot).any(|other| given_up.contains(&other.id));
@@ -152,6 +168,8 @@ pub(super) fn take_claimed_capacity(
     decisions: &mut Decisions,
 ) -> BTreeSet<TaskId> {
     let claimed = list_claimed(group, view);
+    // A task would otherwise compete with its own claim in the check below. If no claim was made for a task,
+    // the task is not in the load, and releasing it changes nothing.
     for (task, position) in &claimed {
         group.state.release_capacity(view.load_mut(*position), task);
     }

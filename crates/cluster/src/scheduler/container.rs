@@ -38,7 +38,7 @@ pub fn choose_container_node(
     // task.
     if state.has_priorities() {
         let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
-        claims::hold_capacity(&mut view, &waiting.collect::<Vec<_>>());
+        claims::renew_claims(&mut view, &waiting.collect::<Vec<_>>());
     }
     // Nor may it take the capacity that a service which has scaled to zero needs to wake.
     sleepers::reserve_all_capacity(&mut view);

@@ -1,10 +1,18 @@
-//! Checks the affinities of services: rules that keep their tasks near or far from the tasks of other
-//! services.
+//! Checks the affinities of services: rules that keep their tasks on the same nodes as the tasks of another
+//! service (`Near`), or off these nodes (`Far`). This module also maintains the state's two indexes of
+//! placement settings: `affinity_owners` and `priorities`.
+//!
+//! The *owner* of a rule is the service that has it. The *neighbour* is the service that it names; the rule
+//! is *about* the neighbour. If `web` must be near `cache`, then `web` is the owner and `cache` the
+//! neighbour.
 //!
 //! A rule is checked when a task is placed. A running task that breaks a required rule of its own is replaced
-//! as in an update, so it continues until its successor has a node. Within a stack, the service that a rule
-//! names is placed with regard to that rule too. Rules of other stacks never steer a service, because they
-//! may come from other users.
+//! as in an update, so it continues until its successor has a node. If owner and neighbour are in one stack,
+//! the neighbour is placed with regard to the rule too. Rules of other stacks never steer a neighbour,
+//! because they may come from other users.
+//!
+//! A task is *wanted* if it should be ready or running, still has its slot, and has not ended. It is *placed*
+//! if it has a node.
 
 use super::{Candidate, NodeLoad, Reason, State};
 use crate::{
@@ -14,7 +22,7 @@ use crate::{
 use std::collections::BTreeSet;
 
 impl State {
-    /// Returns whether a service has an affinity, or another service has one about it.
+    /// Returns whether a service is the owner or the neighbour of an affinity.
     #[must_use]
     pub fn has_affinities(&self, service: &Service) -> bool {
         !service.spec.template.placement.affinities.is_empty()
@@ -45,14 +53,19 @@ impl State {
         })
     }
 
-    /// Returns the other service of an affinity that `owner` has, if it exists.
+    /// Returns the service that a rule of `owner` names. Returns `None` if that service does not exist, or is
+    /// `owner` itself.
     pub(crate) fn find_neighbour(&self, owner: &Service, rule: &Affinity) -> Option<&Service> {
         self.service_named(&rule.resolve(&owner.name))
-            .map(|other| &**other)
-            .filter(|other| other.id != owner.id)
+            .map(|neighbour| &**neighbour)
+            .filter(|neighbour| neighbour.id != owner.id)
     }
 
-    /// Checks whether the required affinities allow `candidate` on `node`, which has `load`.
+    /// Checks whether the required affinities allow `candidate`, a task to be placed, on `node`: first the
+    /// rules of its own service, then those of other services about it.
+    ///
+    /// `load` lists the tasks on the node as the caller sees them. The scheduler includes *expected* tasks
+    /// there: tasks that still wait for a dependency, and would get this node.
     pub(crate) fn check_affinities(
         &self,
         candidate: Candidate<'_>,
@@ -65,19 +78,25 @@ impl State {
         }
         let Some(service) = self.service(candidate.service) else { return Ok(()) };
         for rule in rules.iter().filter(|rule| rule.required) {
-            let other = self.find_neighbour(service, rule);
-            let problem = match rule.distance {
-                // The scheduler's `load` also has tasks that it only expects, and that may never come. So
-                // `Near` reads the state instead.
-                Distance::Near if !other.is_some_and(|other| self.has_wanted_task(other, node)) => "no task",
-                Distance::Far if other.is_some_and(|other| load.count_tasks(other.id) > 0) => "has a task",
-                Distance::Near | Distance::Far => continue,
+            let neighbour = self.find_neighbour(service, rule);
+            let is_met = match rule.distance {
+                // An expected task may never come, so it must not satisfy the rule. Therefore this reads the
+                // state instead of `load`.
+                Distance::Near => neighbour.is_some_and(|neighbour| self.has_task_on(neighbour, node)),
+                Distance::Far => neighbour.is_none_or(|neighbour| load.count_tasks(neighbour.id) == 0),
             };
-            let name = rule.resolve(&service.name);
-            return Err(Reason::Affinity(format!("{problem} of {name} (affinity {rule})")));
+            if !is_met {
+                let problem = match rule.distance {
+                    Distance::Near => "no task",
+                    Distance::Far => "has a task",
+                };
+                let name = rule.resolve(&service.name);
+                return Err(Reason::Affinity(format!("{problem} of {name} (affinity {rule})")));
+            }
         }
-        // The rest checks the `Far` rules of other services about this one. They must not keep a task from
-        // its data, or a global service from its node. In these cases, the other service moves instead.
+        // The rest checks the `Far` rules whose neighbour is this service. They must not keep a task from the
+        // node with its data, or a global service from its node. In these cases, the rule's owner moves
+        // instead.
         if candidate.template.container.writes_data() || matches!(candidate.slot, Slot::Node(_)) {
             return Ok(());
         }
@@ -97,30 +116,33 @@ impl State {
             return false;
         }
         let (Some(service), Some(node)) = (self.service(task.service), task.node) else { return false };
-        let is_broken = |rule: &Affinity| {
-            let Some(other) = self.find_neighbour(service, rule) else { return false };
-            let is_there = self.has_wanted_task(other, node);
-            match rule.distance {
-                // A service of another stack could follow the task from node to node for ever. So the task
-                // only moves away from such a service if the rule may be new, because the task has an older
-                // template.
-                Distance::Far => {
-                    let is_new_rule = task.template_version != service.template_version;
-                    is_there && (is_new_rule || other.name.stack == service.name.stack)
-                }
-                // The task follows the other service only if that has left the node for good, and does not
-                // need this service in turn. Two services that follow each other would swap their nodes for
-                // ever.
-                Distance::Near => {
-                    !is_there
-                        && self.has_moved_away(other, node)
-                        && !self.list_needed_services(other).contains(&service.id)
-                }
-            }
-        };
+        let is_broken = |rule: &Affinity| rule.required && self.must_move_for_rule(task, node, service, rule);
         matches!(service.spec.mode, Mode::Replicated { .. })
-            && service.spec.template.placement.affinities.iter().any(|rule| rule.required && is_broken(rule))
+            && service.spec.template.placement.affinities.iter().any(is_broken)
             && !self.has_no_restarts(task)
+    }
+
+    /// Returns whether `rule` makes `task` leave `node`. The task and the rule belong to `owner`.
+    fn must_move_for_rule(&self, task: &Task, node: NodeId, owner: &Service, rule: &Affinity) -> bool {
+        let Some(neighbour) = self.find_neighbour(owner, rule) else { return false };
+        let shares_node = self.has_task_on(neighbour, node);
+        match rule.distance {
+            // A neighbour in another stack ignores the rule, and could follow the task from node to node for
+            // ever. So the task moves away from such a neighbour only if the rule may be new to the task,
+            // which is the case if the task has an older template.
+            Distance::Far => {
+                let may_be_new_rule = task.template_version != owner.template_version;
+                let is_same_stack = neighbour.name.stack == owner.name.stack;
+                shares_node && (may_be_new_rule || is_same_stack)
+            }
+            Distance::Near if shares_node => false,
+            // The task follows a neighbour that has left the node for good, unless the neighbour needs the
+            // owner in turn. Two services that follow each other would swap their nodes for ever.
+            Distance::Near => {
+                let is_mutual = || self.list_needed_services(neighbour).contains(&owner.id);
+                self.has_moved_away(neighbour, node) && !is_mutual()
+            }
+        }
     }
 
     /// Returns the services that a service depends on or wants to be near, directly or through others.
@@ -142,12 +164,13 @@ impl State {
         needed
     }
 
-    /// Returns whether a service has a task that has a node and is not stopping.
+    /// Returns whether a service has a task that is both wanted and placed.
     pub(crate) fn has_placed_task(&self, service: &Service) -> bool {
         self.tasks_of(service.id).any(|task| task.is_wanted() && task.node.is_some())
     }
 
-    fn has_wanted_task(&self, service: &Service, node: NodeId) -> bool {
+    /// Returns whether a service has a task on `node` that has neither ended nor been asked to stop.
+    fn has_task_on(&self, service: &Service, node: NodeId) -> bool {
         self.find_load(node).is_some_and(|load| load.count_wanted_tasks(service.id) > 0)
     }
 
@@ -155,14 +178,20 @@ impl State {
     /// on `node` is waiting for its next task. Such a slot usually returns to its node.
     fn has_moved_away(&self, service: &Service, node: NodeId) -> bool {
         let may_return = self.slots_of(service.id).any(|(_, tasks)| {
-            let last = tasks.iter().rfind(|task| task.node.is_some());
-            last.is_some_and(|last| last.node == Some(node) && last.desired != DesiredState::Remove)
-                && !tasks.iter().any(|task| task.is_wanted() && task.node.is_some())
+            let Some(last_placed) = tasks.iter().rfind(|task| task.node.is_some()) else { return false };
+            // A task with the desired state `Remove` is deleted with its record, so it does not count.
+            let was_on_node = last_placed.node == Some(node) && last_placed.desired != DesiredState::Remove;
+            let is_filled = || tasks.iter().any(|task| task.is_wanted() && task.node.is_some());
+            was_on_node && !is_filled()
         });
-        !may_return && self.has_placed_task(service)
+        if may_return {
+            return false;
+        }
+        self.has_placed_task(service)
     }
 
-    /// Adds the affinities and the priority of a service to the indexes.
+    /// Adds a service to the indexes: to `affinity_owners` under the name of each of its neighbours, and to
+    /// `priorities` unless it has the default priority 0.
     pub(super) fn add_placement_rules(&mut self, id: ServiceId, name: &ServiceName, spec: &ServiceSpec) {
         let placement = &spec.template.placement;
         for rule in &placement.affinities {

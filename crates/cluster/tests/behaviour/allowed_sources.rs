@@ -93,7 +93,7 @@ fn users_are_told_which_ports_are_open() {
     );
     let name = ServiceName::new("shop", "db");
     let opened = list_opened_ports(None, &open);
-    assert_eq!(Vec::from_iter(opened.iter().map(|port| port.write_warning(&name).is_some())), [false, true]);
+    assert_eq!(Vec::from_iter(opened.iter().map(|port| port.format_warning(&name).is_some())), [false, true]);
 
     let numbered = modify(open.clone(), |spec| spec.template.container.ports[2].published = Some(30_000));
     let with_limit = |source| modify(open.clone(), |spec| spec.allowed_sources = allow(source));

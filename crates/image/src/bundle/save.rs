@@ -66,10 +66,10 @@ pub fn save(
     )?;
     for digest in &blobs {
         let file = content.open_blob(digest)?;
-        let size = file.metadata().map_err(write_error)?.len();
+        let size = file.metadata().map_err(convert_write_error)?.len();
         add_stream(&mut archive, &build_blob_path(digest), size, file)?;
     }
-    archive.finish().and_then(|()| archive.get_mut().flush()).map_err(write_error)
+    archive.finish().and_then(|()| archive.get_mut().flush()).map_err(convert_write_error)
 }
 
 /// Returns the manifest whose platform matches this machine best. A manifest without a platform gets the
@@ -138,10 +138,10 @@ fn add_stream(
     header.set_mtime(0);
     header.set_uid(0);
     header.set_gid(0);
-    archive.append_data(&mut header, name, source).map_err(write_error)
+    archive.append_data(&mut header, name, source).map_err(convert_write_error)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "used with map_err")]
-fn write_error(e: io::Error) -> BundleError {
+fn convert_write_error(e: io::Error) -> BundleError {
     BundleError::Write(e.to_string())
 }

@@ -28,7 +28,7 @@ use crate::formats::digest::{Digest, Mismatch};
 use crate::formats::manifest::{Descriptor, Document, ImageSearch, MAX_DOCUMENT_SIZE, Manifest};
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::images::{Images, ImagesError, Inner};
+use crate::images::{Images, ImagesError, SharedStores};
 use crate::registry::{Credentials, FetchedManifest, RegistryError};
 use crate::rootfs::unpack::UnpackError;
 use crate::storage::content::ContentError;
@@ -152,7 +152,7 @@ impl Images {
     }
 }
 
-impl Inner {
+impl SharedStores {
     /// Returns a local image if the policy allows using it without a request to the registry. A name with a
     /// digest always means the same image, so even `PullPolicy::Always` needs no request for it.
     fn find_usable(&self, name: &ImageName, platform: &Platform, policy: PullPolicy) -> Option<PulledImage> {
@@ -365,7 +365,7 @@ impl Pull {
             ..ImageRecord::new(self.name.clone(), descriptor, manifest, config)
         };
         // The pins protect the content from garbage collection until the record does.
-        let store_record = move |inner: &Inner| -> Result<PulledImage, ImagesError> {
+        let store_record = move |inner: &SharedStores| -> Result<PulledImage, ImagesError> {
             let inserted = inner.records.insert(record);
             drop(pinned);
             Ok(inserted?)
@@ -450,13 +450,13 @@ impl Pull {
         self.run_blocking(move |inner| Ok(inner.content.insert_as(&digest, &bytes)?)).await
     }
 
-    fn inner(&self) -> &Inner {
+    fn inner(&self) -> &SharedStores {
         &self.images.inner
     }
 
     async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Inner) -> Result<T, ImagesError> + Send + 'static,
+        work: impl FnOnce(&SharedStores) -> Result<T, ImagesError> + Send + 'static,
     ) -> Result<T, PullError> {
         Ok(self.images.run_blocking(work).await?)
     }

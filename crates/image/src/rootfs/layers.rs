@@ -28,7 +28,7 @@ use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::archive::writer::Times;
 use crate::formats::digest::Digest;
 use crate::formats::manifest::Descriptor;
-use crate::images::{Images, ImagesError, Inner};
+use crate::images::{Images, ImagesError, SharedStores};
 use crate::import::directory;
 use crate::registry::FetchError;
 use crate::rootfs::file_copy::IdMaps;
@@ -223,14 +223,14 @@ impl Images {
     /// Like [`Images::run_blocking`], for work that fails with a [`LayerError`].
     async fn run_layer_work<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Inner) -> Result<T, LayerError> + Send + 'static,
+        work: impl FnOnce(&SharedStores) -> Result<T, LayerError> + Send + 'static,
     ) -> Result<T, LayerError> {
         let inner = self.inner.clone();
         tokio::task::spawn_blocking(move || work(&inner)).await.unwrap_or(Err(ImagesError::Stopped.into()))
     }
 }
 
-fn find_snapshot(inner: &Inner, key: &SnapshotKey) -> Result<Snapshot, LayerError> {
+fn find_snapshot(inner: &SharedStores, key: &SnapshotKey) -> Result<Snapshot, LayerError> {
     let found = inner.require_snapshots()?.find(key).map_err(ImagesError::from)?;
     found.ok_or_else(|| LayerError::NoSnapshot(key.clone()))
 }
@@ -239,7 +239,7 @@ fn find_snapshot(inner: &Inner, key: &SnapshotKey) -> Result<Snapshot, LayerErro
 /// later than `latest_time` are replaced by it, also in the snapshot. `pins` protect the layer from garbage
 /// collection. Returns the layer and its chain ID, or none if there are no changes.
 fn create_layer(
-    inner: &Inner,
+    inner: &SharedStores,
     key: &SnapshotKey,
     latest_time: Option<i64>,
     view: &ContainerView,

@@ -11,10 +11,10 @@ use std::collections::HashSet;
 use crate::formats::config::ConfigFile;
 use crate::formats::digest::Digest;
 use crate::formats::manifest::{Document, MAX_DOCUMENT_SIZE};
-use crate::images::{GarbageStats, ImagesError, Inner};
+use crate::images::{GarbageStats, ImagesError, SharedStores};
 use crate::storage::content::ContentError;
 
-impl Inner {
+impl SharedStores {
     /// Deletes all blobs and unpacked layers that no image record, snapshot or running operation needs.
     /// `manifests_in_use` holds manifests that the caller needs although no record refers to them.
     pub(crate) fn collect_garbage(&self, manifests_in_use: &[Digest]) -> Result<GarbageStats, ImagesError> {

@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
-use crate::images::{Images, ImagesError, Inner};
+use crate::images::{Images, ImagesError, SharedStores};
 use crate::storage::store::{ImageRecord, StoreError};
 
 /// Registry and repository in the placeholder names of images that have no name. Users never see these names.
@@ -193,7 +193,7 @@ impl Images {
     }
 }
 
-impl Inner {
+impl SharedStores {
     /// Stores an image under a placeholder, unless it has another name than `image.name`.
     fn keep_unnamed(&self, image: &ImageRecord) -> Result<(), StoreError> {
         let has_other_name = self

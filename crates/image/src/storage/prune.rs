@@ -9,7 +9,7 @@ use rustix::fs::statvfs;
 
 use crate::filesystem::fs_error::Context;
 use crate::formats::digest::Digest;
-use crate::images::{GarbageStats, Images, ImagesError, Inner};
+use crate::images::{GarbageStats, Images, ImagesError, SharedStores};
 use crate::storage::store::ImageRecord;
 
 /// Result of removing unused images.
@@ -109,7 +109,7 @@ impl Images {
     }
 }
 
-impl Inner {
+impl SharedStores {
     /// Lists the images that have no root filesystem and were not used for `unused_for`, least recently used
     /// first.
     fn list_unused(&self, unused_for: Duration) -> Result<Vec<Arc<ImageRecord>>, ImagesError> {

@@ -184,7 +184,7 @@ fn the_template_of_shoutrrr_keeps_all_fields_and_their_values_can_be_replaced() 
 
 #[test]
 fn a_call_that_healthchecks_has_ignored_is_a_failure() {
-    let endpoint = Endpoint::parse_call("https://ping.example/1234").unwrap();
+    let endpoint = Endpoint::parse_heartbeat("https://ping.example/1234").unwrap();
     let Transport::Http(hook) = &endpoint.transport else { panic!("no hook") };
     let check = |body: &str| {
         check_response(hook, &Response { status: 200, retry_after: None, body: body.into() }, NOW)

@@ -8,7 +8,7 @@ use wharf_cluster::{
     handlers::check_command,
     model::{MAX_WAITING_MESSAGES, NotifyChange, Silence, TargetSpec, TargetUpdate},
 };
-use wharf_notify::{add_dropped_note, write_test};
+use wharf_notify::{add_dropped_note, create_test_message};
 
 fn create_own_spec(name: &str, owner: &str) -> TargetSpec {
     TargetSpec { owner: Some(owner.into()), ..create_spec(name) }
@@ -18,7 +18,7 @@ fn create_own_spec(name: &str, owner: &str) -> TargetSpec {
 fn a_full_queue_drops_the_oldest_messages_and_outlasts_a_new_url() {
     let mut leader = Leader::new();
     for number in 0..MAX_WAITING_MESSAGES + 3 {
-        let message = Some(write_test("ops", &number.to_string(), leader.now));
+        let message = Some(create_test_message("ops", &number.to_string(), leader.now));
         let name = "ops".to_owned();
         let revision = leader.state.target("ops").unwrap().revision;
         let update = Box::new(TargetUpdate { message, ..TargetUpdate::default() });
@@ -56,7 +56,7 @@ fn a_message_that_some_recipients_refuse_leaves_the_queue_and_a_failure() {
     for _ in 0..2 {
         let name = "ops".to_owned();
         let revision = leader.state.target("ops").unwrap().revision;
-        let message = Some(write_test("ops", "ann", leader.now));
+        let message = Some(create_test_message("ops", "ann", leader.now));
         let update = Box::new(TargetUpdate { message, ..TargetUpdate::default() });
         leader.change(NotifyChange::Update { name: name.clone(), revision, update }).unwrap();
         let number = leader.state.target("ops").unwrap().waiting[0].number;

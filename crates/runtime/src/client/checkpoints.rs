@@ -18,7 +18,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Inner, Shims, cgroup, freezer, io_error, processes};
+use super::{ContainerManager, Shims, cgroup, freezer, io_error, processes};
 use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 use crate::checkpoint::{Checkpoints, Connections, Restore};
 use crate::criu::{self, Criu, PIPES};
@@ -54,7 +54,7 @@ impl Checkpoints for Shims {
         for (file, _) in features.into_iter().filter(|(_, is_present)| *is_present) {
             fs::write(directory.join(file), "").map_err(|e| io_error("cannot write to", &directory, e))?;
         }
-        let dump = move |_: &Inner| Criu::new(&program, &["cpuinfo", "dump"], &directory).run();
+        let dump = move |_: &ContainerManager| Criu::new(&program, &["cpuinfo", "dump"], &directory).run();
         self.run_blocking(dump).await.map_err(to_runtime_error)
     }
 
@@ -84,7 +84,7 @@ impl Checkpoints for Shims {
     }
 }
 
-impl Inner {
+impl ContainerManager {
     /// Returns the path of CRIU, or why containers of a runtime have no checkpoints here.
     fn find_criu(&self, runtime: Option<&str>) -> Result<PathBuf> {
         if self.config.host.is_rootless() {

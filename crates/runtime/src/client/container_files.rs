@@ -4,12 +4,12 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use super::{Inner, create, io_error};
+use super::{ContainerManager, create, io_error};
 use crate::api::RuntimeError;
 use crate::layout::{self, ERROR, SHIM_CONFIG, STARTED, ShimConfig, StartedRecord};
 use crate::spec::is_valid_id;
 
-impl Inner {
+impl ContainerManager {
     /// Returns the container's directory, if the container exists.
     pub(super) fn dir(&self, id: &str) -> Result<PathBuf, RuntimeError> {
         let not_found = || RuntimeError::NotFound(id.to_owned());

@@ -19,7 +19,7 @@ use libcontainer::oci_spec::runtime::LinuxSeccomp;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::bundle::{self, ShimSettings};
-use super::{Inner, cgroup, make_private_dir, shim_socket};
+use super::{ContainerManager, cgroup, make_private_dir, shim_socket};
 use crate::api::{CommandError, CreateError, CreateRequest, Started, reports_full_disk};
 use crate::apparmor;
 use crate::checkpoint::Restore;
@@ -49,7 +49,7 @@ impl From<SpecError> for CreateError {
     }
 }
 
-impl Inner {
+impl ContainerManager {
     /// Creates a container and starts its program, or restores its processes. Nothing is left if that fails.
     pub(crate) fn create(
         &self,
@@ -91,13 +91,13 @@ impl Inner {
         {
             config.mount_view = namespace.plan_view(&oci, &config, &dir);
         }
-        let listener = self.write_bundle(&dir, &oci, &config, filter.as_deref())?;
+        let listener = self.create_bundle_with_socket(&dir, &oci, &config, filter.as_deref())?;
         cgroup::create_parent(&self.config.host, &config.cgroup_path);
-        self.start_or_remove(&config, &dir, listener)
+        self.start_shim_or_remove_bundle(&config, &dir, listener)
     }
 
     /// Starts the shim for the bundle `dir`, and removes the bundle if that fails.
-    pub(super) fn start_or_remove(
+    pub(super) fn start_shim_or_remove_bundle(
         &self,
         config: &ShimConfig,
         dir: &Path,
@@ -118,8 +118,9 @@ impl Inner {
 
     /// Writes a container's directory under a temporary name and renames it, so that it appears with all its
     /// files and a socket that accepts connections. The agent creates the socket instead of the shim: clients
-    /// can connect from the start, and only the exit of the shim closes it.
-    pub(super) fn write_bundle(
+    /// can connect from the start, and only the exit of the shim closes it. Returns that socket, for the
+    /// shim.
+    pub(super) fn create_bundle_with_socket(
         &self,
         dir: &Path,
         oci: &impl serde::Serialize,

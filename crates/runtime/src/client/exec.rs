@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 
 use super::child_processes::kill_descendants;
 use super::exec_timeout::{ExecTimeout, IntervalResult};
-use super::{Inner, io_error, processes};
+use super::{ContainerManager, io_error, processes};
 use crate::api::{EXEC_OUTPUT_LIMIT, ExecOutput, ExecSpec, RuntimeError};
 use crate::apparmor;
 use crate::host::HostFacts;
@@ -37,7 +37,7 @@ static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// Runs a command in a running container, see `ContainerRuntime::exec`.
 pub(crate) async fn exec(
-    inner: &Inner,
+    inner: &ContainerManager,
     id: &str,
     command: &ExecSpec,
     timeout: Duration,
@@ -196,7 +196,12 @@ fn convert_user(rootfs: &Path, user: &User) -> Result<OciUser, RuntimeError> {
 }
 
 /// Starts `wharf-shim exec`, which runs the command, waits for it and exits with the command's exit code.
-fn spawn_exec(inner: &Inner, dir: &Path, files: &ExecFiles, output: OwnedFd) -> Result<Child, RuntimeError> {
+fn spawn_exec(
+    inner: &ContainerManager,
+    dir: &Path,
+    files: &ExecFiles,
+    output: OwnedFd,
+) -> Result<Child, RuntimeError> {
     let program = &inner.config.shim;
     let mut command = Command::from(inner.shim.create_command());
     command.arg("exec").arg(dir).arg(&files.process).arg(&files.pid);
@@ -255,7 +260,7 @@ pub(super) fn to_exit_code(status: ExitStatus) -> i32 {
 
 /// Kills the command, all processes that it started, and the program that waits for it.
 async fn kill_exec(
-    inner: &Inner,
+    inner: &ContainerManager,
     config: &ShimConfig,
     command: &ExecSpec,
     files: &ExecFiles,

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{
-    Inner, KILL_TIMEOUT, LIST_TIMEOUT, Shims, exec, exit_from_status, io_error, processes, shim_processes,
-    shim_socket,
+    ContainerManager, KILL_TIMEOUT, LIST_TIMEOUT, Shims, exec, exit_from_status, io_error, processes,
+    shim_processes, shim_socket,
 };
 use crate::api::{ContainerRuntime, Exit, ListedContainer, RuntimeError, Status};
 use crate::layout::{Reply, Request};
@@ -121,7 +121,7 @@ impl Shims {
     }
 }
 
-impl Inner {
+impl ContainerManager {
     /// Sends a signal to a container's first process. Its pid cannot have been reused, because the hanging
     /// shim is its parent and has not reaped it.
     fn signal_directly(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use wharf_files::Durability;
 
-use super::Inner;
+use super::ContainerManager;
 use crate::host::{allow_programs, unmount_programs};
 
 /// Content of the program. It is statically linked, so that it runs in any root filesystem.
@@ -15,7 +15,7 @@ const INIT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/wharf-init"));
 /// Directory of programs that containers execute. The name is not a valid container id.
 const PROGRAMS: &str = ".programs";
 
-impl Inner {
+impl ContainerManager {
     pub(super) fn init_path(&self) -> PathBuf {
         self.config.run_dir.join(PROGRAMS).join("init")
     }

@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 
 use super::exec::{ExecFiles, TerminalOptions, to_exit_code};
 use super::terminal::Terminal;
-use super::{Inner, io_error, owned_commands};
+use super::{ContainerManager, io_error, owned_commands};
 use crate::api::{CommandError, ExecSpec, RuntimeError};
 use crate::control::{AgentMessage, Report};
 use crate::interactive::{Input, Output, Process, Stdio, Streams, WindowSize};
@@ -32,7 +32,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a command and returns its streams.
 pub(crate) async fn exec_interactive(
-    inner: &Inner,
+    inner: &ContainerManager,
     id: &str,
     command: &ExecSpec,
     stdio: Stdio,
@@ -61,7 +61,7 @@ pub(crate) async fn exec_interactive(
 
 /// Starts a command that continues without the agent.
 pub(crate) async fn exec_detached(
-    inner: &Inner,
+    inner: &ContainerManager,
     id: &str,
     command: &ExecSpec,
     tty: bool,
@@ -135,7 +135,7 @@ impl CommandSupervisor {
 /// Starts a command and waits until it runs. Returns the process that supervises it, and the host side of its
 /// terminal if it has one.
 async fn start_command(
-    inner: &Inner,
+    inner: &ContainerManager,
     id: &str,
     dir: &Path,
     command: &ExecSpec,
@@ -193,7 +193,7 @@ async fn receive_report(socket: &UnixStream) -> io::Result<(Vec<u8>, Vec<OwnedFd
 
 /// Starts `wharf-shim interact`. It inherits the command's pipes as its standard streams, and `socket`.
 fn spawn_supervisor(
-    inner: &Inner,
+    inner: &ContainerManager,
     dir: &Path,
     files: &ExecFiles,
     command_pipes: CommandPipes,

@@ -6,11 +6,11 @@ use std::fs;
 
 use libcontainer::oci_spec::runtime::{Process, Spec};
 
-use super::{Inner, processes};
+use super::{ContainerManager, processes};
 use crate::layout::{self, CONFIG};
 use crate::spec::is_valid_id;
 
-impl Inner {
+impl ContainerManager {
     /// Sets the default score for processes that inherited the agent's score. Keeps scores that were set
     /// explicitly.
     pub(crate) fn reset_inherited_oom_scores(&self) {

@@ -7,14 +7,14 @@ use std::time::SystemTime;
 
 use wharf_files::{Durability, if_exists};
 
-use super::{Inner, cgroup, freezer, io_error, processes, shim_processes};
+use super::{ContainerManager, cgroup, freezer, io_error, processes, shim_processes};
 use crate::api::{RuntimeError, Status};
 use crate::layout::{self, EXIT, ExitRecord, SHIM_CONFIG, ShimConfig, to_nanos};
 
 /// Reported if a container's real exit code is unknown. The same code as if the container had been killed.
 const LOST_EXIT_CODE: i32 = 128 + libc::SIGKILL;
 
-impl Inner {
+impl ContainerManager {
     /// Handles a container whose shim has ended without recording an exit status. If the container had
     /// started, it is killed, and an exit is recorded for it. Otherwise, the result is `Status::Failed` with
     /// the reason.

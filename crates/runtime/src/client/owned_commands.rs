@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use wharf_files::{Durability, if_exists};
 
 use super::exec::list_descendants;
-use super::{Inner, io_error, processes};
+use super::{ContainerManager, io_error, processes};
 use crate::api::RuntimeError;
 use crate::layout;
 use crate::sessions::{read_group_and_session, read_start_time};
@@ -46,7 +46,7 @@ pub(super) fn record_owner(container_dir: &Path, pid: i32, owner: &str) -> Resul
 }
 
 /// Lists the owners of commands that have processes, and removes the records of the others.
-pub(super) fn list_owners(inner: &Inner, id: &str) -> Result<Vec<String>, RuntimeError> {
+pub(super) fn list_owners(inner: &ContainerManager, id: &str) -> Result<Vec<String>, RuntimeError> {
     let mut owners = BTreeSet::new();
     for (path, record) in read_records(inner, id)? {
         let is_running = record.started.is_some() && read_start_time(record.pid) == record.started;
@@ -62,7 +62,7 @@ pub(super) fn list_owners(inner: &Inner, id: &str) -> Result<Vec<String>, Runtim
 
 /// Kills the processes of an owner's commands. All of them first receive SIGSTOP, so that a script cannot
 /// start its next step when its current child is killed.
-pub(super) fn kill_commands(inner: &Inner, id: &str, owner: &str) -> Result<(), RuntimeError> {
+pub(super) fn kill_commands(inner: &ContainerManager, id: &str, owner: &str) -> Result<(), RuntimeError> {
     let send = |pids: &BTreeSet<i32>, signal| {
         for pid in pids {
             // Fails if the process has just exited.
@@ -85,7 +85,7 @@ pub(super) fn kill_commands(inner: &Inner, id: &str, owner: &str) -> Result<(), 
     Ok(())
 }
 
-fn read_records(inner: &Inner, id: &str) -> Result<Vec<(PathBuf, Record)>, RuntimeError> {
+fn read_records(inner: &ContainerManager, id: &str) -> Result<Vec<(PathBuf, Record)>, RuntimeError> {
     // A container that does not exist has no commands.
     let Ok(dir) = inner.dir(id).map(|dir| dir.join(DIRECTORY)) else { return Ok(Vec::new()) };
     let Some(entries) =
@@ -102,7 +102,11 @@ fn read_records(inner: &Inner, id: &str) -> Result<Vec<(PathBuf, Record)>, Runti
 }
 
 /// Returns the container's processes in the session of a command, and their descendants.
-fn list_processes(inner: &Inner, id: &str, record: &Record) -> Result<BTreeSet<i32>, RuntimeError> {
+fn list_processes(
+    inner: &ContainerManager,
+    id: &str,
+    record: &Record,
+) -> Result<BTreeSet<i32>, RuntimeError> {
     // If another process has this pid now, the command's session has ended: the kernel does not reuse a pid
     // while a session has it as its id.
     if read_start_time(record.pid).is_some_and(|started| Some(started) != record.started) {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 use wharf_files::Durability;
 
-use super::{Inner, Shims, io_error};
+use super::{ContainerManager, Shims, io_error};
 use crate::api::{ContainerRuntime, Exit, RuntimeError, StopRequest, StopSignal};
 use crate::layout::{self, STOP, STOPPING, StopRecord, to_nanos};
 
@@ -106,7 +106,7 @@ impl Shims {
     }
 }
 
-impl Inner {
+impl ContainerManager {
     /// Returns the lock for requests to stop a container.
     fn stop_lock(&self, id: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.stop_locks.lock().unwrap_or_else(PoisonError::into_inner);

@@ -45,7 +45,7 @@ fn describe_service(service: &Service) -> std::result::Result<Vec<String>, Inval
     // An exposure is a published port with the addresses that may connect. It has a warning if it opens the
     // usual port of a database to everybody.
     let exposures = list_exposures(&ports, &parse_allowed_sources(&spec.allowed_sources)?);
-    let lines = exposures.iter().map(|exposure| match exposure.write_warning(&name) {
+    let lines = exposures.iter().map(|exposure| match exposure.format_warning(&name) {
         Some(warning) => format!("warning: {name}: {warning}"),
         None => format!("open: {name}: {exposure}"),
     });

@@ -86,7 +86,7 @@ impl DnsClient {
         let plan = decide(&read_records(records));
         // A batch does not reach Cloudflare's name servers atomically, so new addresses are added in a batch
         // before the old ones are removed.
-        for batch in write_batches(&host.name, mark, records, &plan) {
+        for batch in create_batches(&host.name, mark, records, &plan) {
             call(self.create_request(Method::POST, &format!("{path}/batch")).json(&batch)).await?;
         }
         Ok(plan)
@@ -113,7 +113,7 @@ fn read_records(records: &[Value]) -> FoundRecords {
 }
 
 /// Returns the bodies of the batch requests for a plan: first the additions, then the removals.
-fn write_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -> Vec<Value> {
+fn create_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -> Vec<Value> {
     let find_id = |address: &IpAddr| {
         records.iter().find(|record| read_address(record) == Some(*address)).map(|record| &record["id"])
     };

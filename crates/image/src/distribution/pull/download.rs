@@ -18,7 +18,7 @@ use crate::distribution::pull::{PullError, PullResult};
 use crate::formats::digest::Digest;
 use crate::formats::manifest::Descriptor;
 use crate::formats::reference::ImageName;
-use crate::images::{Images, Inner};
+use crate::images::{Images, SharedStores};
 use crate::registry::{Credentials, FetchError, RegistryError};
 use crate::storage::content::{ContentError, Ingest, PartialBlobReader};
 
@@ -59,7 +59,7 @@ impl Download {
     /// Makes sure that the blob exists locally. Sends `None` to `started` if it already exists, or else a
     /// reader of the running download, with which the caller can unpack the layer while it arrives.
     pub(super) async fn run(&self, started: oneshot::Sender<Option<PartialBlobReader>>) -> PullResult<()> {
-        let inner: &Inner = &self.images.inner;
+        let inner: &SharedStores = &self.images.inner;
         let Descriptor { digest, size, .. } = self.layer;
         let _lock = inner.blob_locks.lock(digest).await;
         if self.is_present().await? {

@@ -26,7 +26,7 @@ use crate::distribution::pull::download::{Download, LayerSharing};
 use crate::distribution::pull::{Pull, PullError, PullResult};
 use crate::formats::digest::Digest;
 use crate::formats::manifest::Descriptor;
-use crate::images::{Images, Inner};
+use crate::images::{Images, SharedStores};
 #[cfg(target_os = "linux")]
 use crate::rootfs::unpack::{LowerLayers, UnpackError, unpack_over};
 use crate::storage::content::PartialBlobReader;
@@ -230,7 +230,7 @@ impl UnpackJob {
         lower_chain_ids: &[Digest],
         runtime: &Handle,
     ) -> PullResult<()> {
-        let inner: &Inner = &self.images.inner;
+        let inner: &SharedStores = &self.images.inner;
         let failed = |cause| PullError::Unpack { layer: self.layer.digest, cause: Box::new(cause) };
         let wait_for_layers_below = || {
             if let Some(mut stage) = self.below.clone() {
