@@ -18,6 +18,7 @@ pub fn task_state(task: &Task) -> String {
     }
     match task.state() {
         Some(state) if !state.is_final() && task.must_stop() => "stopping".to_owned(),
+        // The container has not been started, and waits for the end of its restart delay.
         Some(state) if state < TaskState::Starting && is_delayed => "waiting".to_owned(),
         _ => task.state.clone(),
     }

@@ -70,7 +70,7 @@ impl Worker {
     /// replaces them.
     pub(crate) async fn stop_service_tasks(self: &Arc<Self>) -> anyhow::Result<()> {
         let assigned = self.assignments();
-        // Only standalone containers have a `lifecycle`.
+        // Select the tasks that were not asked to stop yet. Only standalone containers have a `lifecycle`.
         let active = assigned
             .iter()
             .filter(|task| task.desired <= DesiredState::Running && task.lifecycle().is_none());

@@ -57,7 +57,7 @@ impl Worker {
         let is_limited = |task: &Arc<TaskAssignment>| task.resources.limits.memory > 0;
         self.tasks.lock().iter().any(|(id, entry)| {
             let has_limit = entry.assignment.borrow().task.as_ref().is_some_and(is_limited);
-            has_limit && self.status(*id).is_some_and(|status| status.state <= TaskState::Running)
+            has_limit && self.status(*id).is_some_and(|status| !status.state.is_final())
         })
     }
 

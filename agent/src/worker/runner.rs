@@ -248,6 +248,8 @@ impl Runner {
         if let Err(error) = self.worker.components.store.set_status(self.id, &status) {
             tracing::error!(task = %self.id, %error, "cannot store the status of a task");
         }
+        // `Running` and the final states matter to users. The steps before them are only logged for
+        // debugging.
         if status.state >= TaskState::Running {
             tracing::info!(task = %self.id, state = %status.state, reason = status.message, "task changed its state");
         } else {
@@ -285,6 +287,7 @@ impl Runner {
 
     /// Waits until the task should stop.
     pub(super) async fn wait_until_stopping(assignment: &mut watch::Receiver<Assignment>) {
+        // The task is no longer assigned to this node, or its desired state is `Shutdown` or `Remove`.
         let is_stopping = |assignment: &Assignment| {
             assignment.desired().is_none_or(|desired| desired > DesiredState::Running)
         };
@@ -452,6 +455,7 @@ impl Runner {
             let detail = if was_killed { description.as_str() } else { "" };
             return Status::new(TaskState::Failed, join_messages(&reason, detail));
         }
+        // The task is no longer assigned to this node, or its desired state is `Shutdown` or `Remove`.
         let should_stop = desired.is_none_or(|desired| desired > DesiredState::Running);
         if should_stop {
             return Status::new(TaskState::Shutdown, join_messages(&self.end_message, &description));

@@ -348,6 +348,7 @@ fn find_start_timeout(service: &Service) -> Duration {
 
 fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Problem> {
     let task = tasks.iter().find(|task| {
+        // The task has a node, but has not reached `Running` yet.
         let is_on_its_way =
             task.state().is_some_and(|state| (TaskState::Assigned..TaskState::Running).contains(&state));
         is_on_its_way

@@ -150,6 +150,7 @@ impl Worker {
         let tasks = self.tasks.lock();
         let tasks_running = tasks.iter().filter_map(|(id, entry)| {
             let status = self.components.reports.get(*id)?;
+            // From `Starting` on, the container's process has been started.
             let runs = status.state >= TaskState::Starting && !status.has_ended();
             if !runs {
                 return None;

@@ -271,6 +271,7 @@ impl Worker {
     fn merge_remaining(&self, ended: TaskId, assigned: Vec<DirectoryMount>) {
         let mut merged = self.project_directories.merged.lock();
         let released = merged.remove(&ended).unwrap_or(assigned);
+        // A task is active from the start of its preparation until it has ended.
         let is_active = |id| {
             self.status(id)
                 .is_some_and(|status| status.state >= TaskState::Preparing && !status.state.is_final())

@@ -148,7 +148,7 @@ impl Worker {
         finished
     }
 
-    /// Returns the volumes of the tasks that are to run.
+    /// Returns the volumes of the tasks that are to run: those with the desired state `Ready` or `Running`.
     pub(super) fn list_wanted_volumes(&self) -> BTreeSet<String> {
         let assigned = self.assignments();
         let wanted = assigned.iter().filter(|task| task.desired <= DesiredState::Running);

@@ -202,7 +202,8 @@ impl ServiceChange {
             if self.tasks.len() < MAX_TASKS || self.tasks.contains_key(&task.id) {
                 self.update_task(state, task, now, ended);
             } else if task.status.state < TaskState::Running {
-                // The task gets no span, but counts as activity, so the service's span stays open.
+                // The task is still on its way to `Running`. It gets no span, but counts as activity, so the
+                // service's span stays open.
                 self.span.end = now;
             }
         }
@@ -254,6 +255,7 @@ impl ServiceChange {
             let span = Span::begin(format!("start {}", state.task_name(task)), Some(parent), now);
             Some(TaskStart { step: Span::begin(reached.name(), Some(span.context), now), span })
         });
+        // The start is over once the task runs or has ended.
         let is_over = reached >= TaskState::Running;
         // Nothing changes if the task's span has ended before, or if the task is still in the same state.
         // Otherwise the spans are taken out of `entry`, and are put back only if the task is still starting.

@@ -280,6 +280,7 @@ fn explain_state(state: &State, task: &model::Task) -> String {
     if let Some(reason) = state.explain_wait(task) {
         return reason;
     }
+    // Until a task has reached `Running`, the failure of its predecessor explains its state.
     if task.is_wanted()
         && task.status.state < TaskState::Running
         && let Some(previous) = find_failed_predecessor(state, task)

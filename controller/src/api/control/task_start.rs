@@ -15,7 +15,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns whether a task's container is about to start, and no problem is known that prevents it. In the
 /// state `Starting`, the container runs already.
 pub(super) fn is_starting(task: &Task) -> bool {
-    // The scheduler sets a message if it cannot place the task.
+    // A task has no node in the states `New` and `Pending`. The scheduler sets a message if it cannot place
+    // it.
     let is_blocked = task.status.state <= TaskState::Pending && !task.status.message.is_empty();
     task.is_wanted()
         && task.desired == DesiredState::Running

@@ -59,6 +59,8 @@ fn add_counts(page: &mut Page, labels: &Labels, state: &State, service: &Service
 }
 
 fn add_waiting_tasks(page: &mut Page, labels: &Labels, state: &State, service: &Service, now: Timestamp) {
+    // A task waits in all states before `Running`, even while its container runs but is not yet known to be
+    // healthy.
     let is_waiting = |task: &Task| task.is_wanted() && task.status.state < TaskState::Running;
     let waiting: Vec<_> = state.tasks_of(service.id).filter(|task| is_waiting(task)).collect();
     let age = waiting.iter().map(|task| now.millis_since(task.created)).max().unwrap_or(0);

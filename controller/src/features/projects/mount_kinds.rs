@@ -178,6 +178,7 @@ fn find_node_path(mount: &Mount) -> Option<&str> {
 /// It is false for a stack without a stored project, which an older version of Wharf has applied. The mounts
 /// of such a stack keep their meaning in any case.
 fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
+    // In the states before `Starting`, a task's container has not been started.
     let states = || state.tasks_of(service.id).map(|task| task.status.state);
     state.project_version(&service.name.stack).is_some()
         && states().any(|state| state == TaskState::Rejected)

@@ -46,6 +46,7 @@ fn has_task_with(state: &State, node: NodeId, image: &str) -> bool {
     // The load of a node lists its tasks that have not ended.
     let live = state.find_load(node).into_iter().flat_map(|load| &load.tasks);
     live.filter_map(|id| state.task(*id)).any(|task| {
+        // The desired state is `Ready` or `Running`, so the task was not asked to stop.
         task.desired <= DesiredState::Running
             && state.template_of(task).is_some_and(|template| template.container.image == image)
             && state.service(task.service).is_some_and(|service| !is_of_node_user(service))

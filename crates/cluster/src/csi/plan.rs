@@ -117,6 +117,7 @@ pub fn plan_volume(
 /// Returns why a task that should run does not have one of its CSI volumes yet.
 #[must_use]
 pub fn explain_task(state: &State, task: &Task) -> Option<String> {
+    // The task should run, but its container has not been started.
     let is_waiting = task.desired == DesiredState::Running && task.status.state < TaskState::Starting;
     if !is_waiting || !task.is_wanted() {
         return None;

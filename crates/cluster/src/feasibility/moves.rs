@@ -179,6 +179,7 @@ pub(crate) fn count_allowed_moves(state: &State, service: &Service, now: Timesta
         0 => return usize::MAX,
         slots => slots as usize,
     };
+    // The task has a node, but has not reached `Running` yet.
     let is_starting =
         |task: &Task| task.is_wanted() && task.node.is_some() && task.status.state < TaskState::Running;
     let busy = state.tasks_of(service.id).filter(|task| is_starting(task) || is_moving(state, task, now));

@@ -112,6 +112,7 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
         // the older data if their node comes back.
         let mut events: Vec<Event> = elsewhere
             .iter()
+            // Skip the tasks that were already asked to stop.
             .filter(|task| task.desired <= DesiredState::Running)
             .map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown })
             .collect();

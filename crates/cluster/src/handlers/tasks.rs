@@ -57,6 +57,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
                 && !is_leaving_node(state, other)
         });
         let has_usable_template = service.templates.contains_key(&task.template_version) && !service.removing;
+        // A new task must not have the desired state `Shutdown` or `Remove`.
         let is_created_stopped = task.desired > DesiredState::Running;
         if has_same_task || !has_usable_template || is_created_stopped {
             continue;
@@ -200,7 +201,7 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
         for report in reports {
             let Some(task) = state.task(report.task) else { continue };
             let from = reached.get(&report.task).copied().unwrap_or(task.status.state);
-            // Only controllers set the other states.
+            // Only controllers set `New`, `Pending`, `Assigned` and `Orphaned`.
             let is_agent_state = report.state > TaskState::Assigned && report.state != TaskState::Orphaned;
             // One command can report that a container was paused, and then that it was resumed.
             // `has_status_changes` compares with the status before the command, so it would drop the second
@@ -308,6 +309,7 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
             }
             reached.insert(*id, *desired);
             events.push(Event::TaskDesired { id: *id, desired: *desired });
+            // The desired state changes from `Ready` or `Running` to `Shutdown` or `Remove`.
             let stops = from <= DesiredState::Running && *desired > DesiredState::Running;
             if stops && task.node.is_none() && !task.is_final() {
                 events.push(Event::TaskEnded { id: *id, orphaned: false, message: "never placed".into() });

@@ -150,6 +150,7 @@ fn may_have_started(context: &Context<'_>, task: &Task) -> bool {
     has_started(task) || context.state.is_last_attempt(task)
 }
 
+/// Returns whether a task is `Starting` or `Running`, or has ended.
 fn has_started(task: &Task) -> bool {
     task.status.state >= TaskState::Starting
 }

@@ -10,6 +10,7 @@ use crate::model::{Slot, Task, TaskState};
 /// * A task whose process may start at most once. It may start at any moment, so it is replaced only after
 ///   its node has reported a failure.
 pub(super) fn is_stuck(context: &Context<'_>, task: &Task) -> bool {
+    // In the states before `Ready`, the node has not finished preparing the task.
     task.status.state < TaskState::Ready
         && matches!(task.slot, Slot::Replica(_))
         && has_trouble(context, task)

@@ -115,6 +115,7 @@ fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
             Some(node) if !context.cannot_stay(task) => node,
             _ => return (RemovalGroup::WithoutNode, Reverse(0), Reverse(slot.slot)),
         };
+        // All states before `Running` count as starting.
         let group = if task.status.state < TaskState::Running {
             RemovalGroup::Starting
         } else {

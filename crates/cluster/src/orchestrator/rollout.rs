@@ -228,6 +228,7 @@ pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bo
     if context.service.starts_successor_first(old.template_version, new.template_version) {
         return new.status.state == TaskState::Running;
     }
+    // The old task stops first. If it has a node, the new task must be prepared (`Ready` or later) by then.
     old.node.is_none() || new.status.state >= TaskState::Ready
 }
 

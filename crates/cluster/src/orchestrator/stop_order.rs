@@ -105,6 +105,7 @@ pub(super) fn is_needed_by_dependents(context: &Context<'_>, task: &Task) -> boo
     task.is_wanted() && is_running(context, task)
 }
 
+/// Returns whether a task is `Starting` or `Running` on a reachable node.
 fn is_running(context: &Context<'_>, task: &Task) -> bool {
     context.is_live(task) && task.status.state >= TaskState::Starting
 }

@@ -129,6 +129,7 @@ fn run_scheduler(
         execute(copy, now, command)?;
     }
     let tasks = decisions.preemptions.keys().flat_map(|node| copy.list_live_tasks(*node));
+    // On nodes with a preemption, the services of tasks that were asked to stop must be reconciled too.
     for stopping in tasks.filter(|task| task.desired > DesiredState::Running) {
         if reconciled.insert(stopping.service) {
             has_changed = true;

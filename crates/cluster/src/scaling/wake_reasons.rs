@@ -49,6 +49,7 @@ pub(super) fn find_wake_reason(
 ) -> Option<WakeReason> {
     let traffic = loads.traffic.get(&service.id).copied().unwrap_or_default();
     let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
+    // The service is awake and has tasks, but even the most advanced one has not reached `Running`.
     let is_starting =
         !service.spec.is_asleep() && states.max().is_some_and(|furthest| furthest < TaskState::Running);
     needed_by

@@ -223,6 +223,7 @@ impl VictimCost {
         VictimCost {
             priority: service.map_or(0, |service| state.find_priority(service)),
             has_data: service.is_some_and(|service| service.writes_data(task.template_version)),
+            // From `Starting` on, the container's process has been started.
             has_started: task.status.state >= TaskState::Starting,
             size: Reverse((reserved.memory, reserved.nano_cpus)),
             id: Reverse(task.id),

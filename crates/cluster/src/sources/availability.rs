@@ -49,7 +49,8 @@ fn judge_availability(state: &State, service: &Service, since: Timestamp, now: T
     let spec = &service.spec;
     let tasks = || state.tasks_of(service.id);
     let is_job = spec.has_runs() || service.skips_run() || is_one_shot(state, service);
-    // The service is meant to have no task: it is scaled to zero, or is global and no node qualifies.
+    // The service is meant to have no task: it is scaled to zero, or is global and no node qualifies. The
+    // latter shows in that none of its tasks has the desired state `Ready` or `Running`.
     let is_idle = || {
         matches!(state.activity(service), Activity::Stopped | Activity::Asleep)
             || (spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running))

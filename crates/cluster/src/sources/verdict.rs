@@ -256,6 +256,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
         if counts_failures && let Some(reason) = explain_slot_failure(state, service, &tasks, since) {
             return Status::Failed(reason);
         }
+        // Such a task was not asked to stop, and has not lost its slot with its node.
         has_open_slots |= tasks.iter().any(|task| task.desired <= DesiredState::Running && !task.lost);
     }
     // Preempted slots are empty because of other services, so they count as working. A job that a rollback

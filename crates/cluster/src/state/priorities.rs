@@ -54,6 +54,7 @@ impl State {
             if service.spec.mode.is_job() {
                 task.is_wanted()
             } else {
+                // The task was not asked to stop, and has not ended with success.
                 task.desired <= DesiredState::Running && task.status.state != TaskState::Complete
             }
         })

@@ -29,6 +29,7 @@ pub(super) fn restore(state: &mut State, task: Arc<Task>) {
         if !task.connections.is_empty() {
             load.change_networks(template.container.network_names(), task.network_names(&template.container));
         }
+        // A task with the desired state `Shutdown` or `Remove` occupies its node until it has ended.
         if task.desired > DesiredState::Running {
             load.mark_stopping(task.id, task.service);
         }

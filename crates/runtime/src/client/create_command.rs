@@ -34,7 +34,7 @@ impl ContainerManager {
             command_in: Some(container_bundle),
             ..ShimConfig::default()
         };
-        // Only the shim of a container reads a compiled seccomp filter from its own bundle.
+        // The command gets the seccomp filter of the container's bundle, so its own bundle needs none.
         let seccomp_filter = None;
         // The bundle includes the shim's socket, which already listens. The shim takes it over.
         let listener =

@@ -79,6 +79,7 @@ fn list_image_registries(state: &State, tasks: impl IntoIterator<Item = TaskId>)
         let run = state.service(task.service).and_then(|service| service.spec.run);
         run.is_some_and(|run| run.created_by_node_user)
     };
+    // Only tasks that have neither ended nor been asked to stop need their image.
     let wanted = tasks
         .filter(|task| !task.is_final() && task.desired <= DesiredState::Running && !is_of_node_user(task));
     let images = wanted.filter_map(|task| Some(&state.template_of(task)?.container.image));

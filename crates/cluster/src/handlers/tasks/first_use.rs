@@ -38,6 +38,7 @@ fn classify_reports<'a>(state: &'a State, events: &[Event]) -> BTreeMap<TaskId, 
             continue;
         }
         let may_have_started = !report.never_started || task.status.has_started();
+        // The states from `Starting` on are those in which the container runs or the task has ended.
         if may_have_started && report.state >= TaskState::Starting {
             tasks.insert(task.id, (task, Start::Possible));
         } else if report.never_started {

@@ -68,7 +68,8 @@ fn is_still_valid(state: &State, preemption: &Preemption, locations: &Locations<
         let is_victim = preemption.victims.iter().any(|(victim, _)| *victim == other.id);
         let is_replaced =
             waiting_tasks.iter().any(|task| (task.service, task.slot) == (other.service, other.slot));
-        if is_victim || is_replaced || other.desired > DesiredState::Running {
+        let is_asked_to_stop = other.desired > DesiredState::Running;
+        if is_victim || is_replaced || is_asked_to_stop {
             state.release_capacity(&mut load, other);
         }
     }

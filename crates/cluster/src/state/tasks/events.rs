@@ -122,6 +122,7 @@ impl Domain for Tasks {
                 let message = if container.error.is_empty() { &*report.message } else { &*container.error };
                 Content::new("task", task(report.task), container.phase.name(), message)
             }
+            // The task runs or has ended.
             Event::TaskReported { report } if report.state >= TaskState::Running => {
                 // Below feature level 5, no task has a reason for its stop, and the message is the message of
                 // the report.
@@ -221,6 +222,8 @@ impl Domain for Tasks {
                 if report.state.is_final() {
                     queue.add_stoppable_dependencies(state, report.task);
                 }
+                // The task's container runs or the task has ended, which the services that depend on it may
+                // wait for.
                 if report.state >= TaskState::Starting
                     && let Some(task) = state.task(report.task)
                 {
@@ -326,6 +329,7 @@ fn move_task(state: &mut State, id: TaskId, node: NodeId) {
 
 fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
     let Some(task) = state.tasks.get(&id) else { return };
+    // The desired state changes from `Ready` or `Running` to `Shutdown` or `Remove`.
     let is_first_stop_request = task.desired <= DesiredState::Running && desired > DesiredState::Running;
     // Below feature level 5, some controllers may have a version without the field `stop_reason`.
     let records_reason = is_first_stop_request && state.level >= Level::STOP_REASONS && !task.is_final();
@@ -338,6 +342,8 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
             task.stopping = state.now;
         }
         task.desired = desired;
+        // A task that is asked to stop no longer waits for a node. If it has one, it counts as stopping
+        // there.
         if desired > DesiredState::Running {
             remove_unplaced(&mut state.unplaced_tasks, task);
             if let Some(load) = task.node.and_then(|node| state.loads.get_mut(&node)) {
